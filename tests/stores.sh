@@ -36,6 +36,14 @@ install_minio() {
     rm -r environment
 }
 
+# Not a store, but the key server for an encrypted bucket.
+install_vault() {
+    command -v micromamba >/dev/null || die "Vault comes from conda-forge: install micromamba"
+    micromamba create -q -y -p "$PWD/environment" --override-channels -c conda-forge vault || die "cannot download vault"
+    install environment/bin/vault vault
+    rm -r environment
+}
+
 # Two tests may need a store at the same time.
 install_if_missing() (
     mkdir -p "$programs"

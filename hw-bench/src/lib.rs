@@ -29,6 +29,7 @@ pub mod cpu;
 pub mod daemons;
 pub mod device;
 pub mod echo;
+pub mod encryption;
 pub mod failover;
 pub mod first_light;
 pub mod frame;

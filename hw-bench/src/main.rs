@@ -4,8 +4,8 @@ use anyhow::Context;
 use clap::Parser;
 use ironpage_bench::report::compare;
 use ironpage_bench::{
-    branches, connect, failover, first_light, hw, ingest, interrupt, pageserver, postgres, proxy, redo, safekeeper, scheduler,
-    tls,
+    branches, connect, encryption, failover, first_light, hw, ingest, interrupt, pageserver, postgres, proxy, redo, safekeeper,
+    scheduler, tls,
 };
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -44,6 +44,8 @@ enum Command {
     Redo(redo::Arguments),
     /// The cost of TLS per page and per commit, beside a cluster without it.
     Tls(tls::Arguments),
+    /// The CPU time that the encryption of the bucket adds to uploads, beside a cluster without it.
+    Encryption(encryption::Arguments),
     /// The SQL proxy: a wake-up beside `ironpage endpoint start`, connections and queries beside a plain TLS forwarder, and
     /// its pool beside PgBouncer.
     Proxy(proxy::Arguments),
@@ -80,6 +82,7 @@ fn main() -> ExitCode {
         Command::Branches(arguments) => branches::run(&arguments),
         Command::Redo(arguments) => redo::run(&arguments),
         Command::Tls(arguments) => tls::run(&arguments),
+        Command::Encryption(arguments) => encryption::run(&arguments),
         Command::Proxy(arguments) => proxy::run(&arguments),
         Command::Failover(arguments) => failover::run(&arguments),
         Command::Plot { report, title } => print_plot(&report, &title),

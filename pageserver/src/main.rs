@@ -99,6 +99,10 @@ struct Arguments {
     /// Where requests name the bucket: path or virtual-host. With --s3-endpoint, path if not given.
     #[arg(long, value_name = "STYLE", requires = "bucket")]
     s3_addressing: Option<Addressing>,
+    /// A key file, with which everything that the bucket has of tenants is encrypted. If not given, the systemd credential
+    /// ironpage-key is used, if there is one.
+    #[arg(long, value_name = "FILE", requires = "bucket")]
+    encryption_key: Option<PathBuf>,
     /// For how long the store may still lose what it has acknowledged. 360 for a store and 0 for a directory if not given.
     #[arg(long, value_name = "SECONDS", requires = "bucket")]
     bucket_grace_seconds: Option<u32>,
@@ -253,6 +257,7 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
             credentials: arguments.s3_credentials,
             ca: arguments.s3_ca,
             addressing: arguments.s3_addressing,
+            key_file: arguments.encryption_key,
         },
         owner,
         grace: arguments.bucket_grace_seconds.map(|seconds| Duration::from_secs(seconds.into())),

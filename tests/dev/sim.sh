@@ -1,21 +1,22 @@
 # Sourced by ./dev: runs the simulations with new seeds.
 
-# sim [--seed N] [--minutes M] [--scenario NAME]
+# sim [--seed N] [--minutes M] [--scenario NAME] [--encrypted]
 sim() {
-    local minutes=5 seed= scenario=
+    local minutes=5 seed= scenario= encrypted=
     while [ $# -gt 0 ]; do
         case $1 in
             --seed) seed=${2:?a number}; shift ;;
             --minutes) minutes=${2:?a number}; shift ;;
             --scenario) scenario=${2:?a name}; shift ;;
-            *) die "sim: $1? There are --seed N, --minutes M and --scenario NAME" ;;
+            --encrypted) encrypted=$1 ;;
+            *) die "sim: $1? There are --seed N, --minutes M, --scenario NAME and --encrypted" ;;
         esac
         shift
     done
     cargo build --locked --profile ci -p ironpage-sim
-    if [ -n "$seed" ]; then exec target/ci/ironpage-sim --seed "$seed" ${scenario:+--scenario "$scenario"}; fi
-    if [ -n "$scenario" ]; then exec target/ci/ironpage-sim --scenario "$scenario" --seconds $((minutes * 60)); fi
-    target/ci/ironpage-sim --seconds $((minutes * 60))
+    if [ -n "$seed" ]; then exec target/ci/ironpage-sim $encrypted --seed "$seed" ${scenario:+--scenario "$scenario"}; fi
+    if [ -n "$scenario" ]; then exec target/ci/ironpage-sim $encrypted --scenario "$scenario" --seconds $((minutes * 60)); fi
+    target/ci/ironpage-sim $encrypted --seconds $((minutes * 60))
     consensus_schedules $((minutes * 60))
 }
 

@@ -87,11 +87,11 @@ long_runs() {
         (fidelity regression) || failed+=("the regression suite")
         run_tests ci all --ignored control::resting:: waking:: || failed+=("the long tests of sleeping and waking")
     fi
-    if [[ -z $1 || $1 = *bucket::stores* ]]; then
+    if [[ -z $1 || $1 = *bucket::stores* || $1 = *bucket::vault* ]]; then
         if [ -d target/stores/minio ] || command -v micromamba >/dev/null; then
-            run_tests ci all --ignored bucket::stores:: || failed+=("the tests with MinIO")
+            run_tests ci all --ignored bucket::stores:: bucket::vault:: || failed+=("the tests with MinIO and Vault")
         else
-            say "dev: skipped the tests with MinIO, because micromamba is not installed"
+            say "dev: skipped the tests with MinIO and Vault, because micromamba is not installed"
             [ -z "${IRONPAGE_NO_SKIPS:-}" ] || failed+=("the tests with MinIO")
         fi
     fi

@@ -1,5 +1,7 @@
-//! Requests with deadlines, retries and counters.
+//! Requests with deadlines, retries and counters. These take and give objects as they are stored; `encryption` has the requests that
+//! everybody else uses.
 
+use crate::encryption::{Encryption, KeySource};
 use crate::{Executor, Failure, Listed, Pending, Put};
 use bytes::Bytes;
 use ironpage_io::backoff::Backoff;
@@ -35,6 +37,7 @@ pub struct Bucket(Rc<Shared>);
 struct Shared {
     url: String,
     executor: Box<dyn Executor>,
+    encryption: Encryption,
     requests: Cell<u64>,
     failures: Cell<u64>,
     uploaded_bytes: Cell<u64>,
@@ -46,11 +49,17 @@ struct Shared {
 impl Bucket {
     /// `url` is only for messages.
     pub fn new(url: impl Into<String>, executor: impl Executor + 'static) -> Bucket {
+        Bucket::with_keys(url, executor, None)
+    }
+
+    /// With `keys`, the tenants' objects are written encrypted.
+    pub fn with_keys(url: impl Into<String>, executor: impl Executor + 'static, keys: Option<Box<dyn KeySource>>) -> Bucket {
         let [requests, failures, uploaded_bytes, downloaded_bytes, deletions] = Default::default();
         let (url, executor) = (url.into(), Box::new(executor));
         Bucket(Rc::new(Shared {
             url,
             executor,
+            encryption: Encryption::new(keys),
             requests,
             failures,
             uploaded_bytes,
@@ -64,8 +73,12 @@ impl Bucket {
         &self.0.url
     }
 
+    pub(crate) fn encryption(&self) -> &Encryption {
+        &self.0.encryption
+    }
+
     /// It is no error if a [`Put::New`] finds an object, because an earlier attempt may have stored it. Only reading it back tells.
-    pub async fn put(&self, key: &str, bytes: Bytes, how: Put) -> Result<(), Error> {
+    pub async fn put_raw(&self, key: &str, bytes: Bytes, how: Put) -> Result<(), Error> {
         let length = bytes.len() as u64;
         match self.request("write", key, length, || self.0.executor.put(key, bytes.clone(), how)).await {
             Err(Error { failure: Failure::Exists, .. }) => Ok(()),
@@ -73,8 +86,7 @@ impl Bucket {
         }
     }
 
-    /// See [`Executor::link`].
-    pub async fn link(&self, key: &str, file: &Path) -> Result<bool, Error> {
+    pub(crate) async fn link_raw(&self, key: &str, file: &Path) -> Result<bool, Error> {
         self.0.executor.link(key, file).await.map_err(|failure| self.error("write", key, failure))
     }
 
@@ -97,9 +109,19 @@ impl Bucket {
         length: u64,
         check: impl AsyncFn(Bytes) -> Result<T, E>,
     ) -> Result<Option<Result<T, E>>, Error> {
+        self.read_until(key, async || self.get(key, length).await, check).await
+    }
+
+    /// [`Bucket::get_checked`] for any way to `read`.
+    pub(crate) async fn read_until<T, E>(
+        &self,
+        key: &str,
+        read: impl AsyncFn() -> Result<Option<Bytes>, Error>,
+        check: impl AsyncFn(Bytes) -> Result<T, E>,
+    ) -> Result<Option<Result<T, E>>, Error> {
         let mut before = None;
         for _ in 0..ATTEMPTS_MAX {
-            let Some(bytes) = self.get(key, length).await? else { return Ok(None) };
+            let Some(bytes) = read().await? else { return Ok(None) };
             let checked = check(bytes.clone()).await;
             if checked.is_ok() || before.replace(bytes.clone()) == Some(bytes) {
                 return Ok(Some(checked));
@@ -108,15 +130,14 @@ impl Bucket {
         Err(self.error("read", key, Failure::Passing("the store returns different wrong bytes each time".into())))
     }
 
-    async fn read(&self, key: &str, range: Option<Range<u64>>, length: u64) -> Result<Option<Bytes>, Error> {
+    pub async fn get_raw(&self, key: &str, range: Option<Range<u64>>, length: u64) -> Result<Option<Bytes>, Error> {
         match self.request("read", key, length, || self.0.executor.get(key, range.clone())).await {
             Err(Error { failure: Failure::NotFound, .. }) => Ok(None),
             result => result.inspect(|bytes| self.0.downloaded_bytes.update(|sum| sum + bytes.len() as u64)).map(Some),
         }
     }
 
-    /// All objects whose keys begin with `prefix`.
-    pub async fn list(&self, prefix: &str) -> Result<Vec<Listed>, Error> {
+    pub async fn list_raw(&self, prefix: &str) -> Result<Vec<Listed>, Error> {
         let (mut all, mut archived, mut next) = (Vec::new(), Vec::new(), None::<String>);
         loop {
             let page = self.request("list", prefix, 0, || self.0.executor.list(prefix, next.as_deref())).await?;
@@ -137,7 +158,7 @@ impl Bucket {
         }
     }
 
-    pub async fn delete(&self, key: &str) -> Result<(), Error> {
+    pub async fn delete_raw(&self, key: &str) -> Result<(), Error> {
         self.request("delete", key, 0, || self.0.executor.delete(key)).await?;
         self.0.deletions.update(|count| count + 1);
         self.0.archived.borrow_mut().remove(key);

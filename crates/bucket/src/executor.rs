@@ -74,4 +74,7 @@ pub enum Failure {
     /// An operator has to act, and the text says how: wrong credentials, no such bucket, no space.
     #[error("{0}")]
     Refused(String),
+    /// The object is encrypted, and its key is not available. That says nothing about the object, which may be intact.
+    #[error("{0}")]
+    NoKey(String),
 }

@@ -2,12 +2,13 @@
 //!
 //! The rules are state machines without I/O: `generation` says which pageserver owns a tenant, `upload_tracker` and `archive` say
 //! what to upload, read back and delete. `owner` says which cluster owns the bucket. A [`Bucket`] adds deadlines and retries to
-//! an [`Executor`], which only carries out requests.
+//! an [`Executor`], which only carries out requests. With a key source, it also encrypts the tenants' objects (`encryption`).
 
 pub mod archive;
 pub mod bundle;
 mod client;
 mod directory;
+pub mod encryption;
 mod executor;
 pub mod generation;
 pub mod marker_files;

@@ -9,6 +9,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Finding {
     Intact,
+    /// It is intact, but the store may still lose the key that it is encrypted with.
+    AwaitsKey,
     Missing,
     Damaged,
 }
@@ -61,7 +63,8 @@ impl Object {
         }
         match finding {
             Finding::Intact if self.is_due(sent, grace) => self.trust = Trust::Confirmed,
-            Finding::Intact => self.trust = self.trust.max(Trust::Seen),
+            Finding::AwaitsKey if self.is_due(sent, grace) => self.set(Trust::Seen, now),
+            Finding::Intact | Finding::AwaitsKey => self.trust = self.trust.max(Trust::Seen),
             Finding::Missing => self.set(Trust::Missing, now),
             Finding::Damaged => self.set(Trust::Damaged, now),
         }

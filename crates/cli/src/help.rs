@@ -28,7 +28,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Project commands", &["login", "logout", "project", "link", "checkout", "role", "database", "setting", "extension"]),
     ("Account commands", &["organisation", "member", "key", "user", "audit"]),
     ("Billing commands", &["usage", "quota", "prices", "statement"]),
-    ("Security commands", &["certs", "tokens"]),
+    ("Security commands", &["certs", "tokens", "encryption"]),
     ("Diagnostic commands", &["doctor", "config", "s3", "scrub", "layers", "explain"]),
     ("Other commands", &["completions", "help"]),
 ];

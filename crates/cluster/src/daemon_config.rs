@@ -6,7 +6,7 @@ use crate::daemon_kind::Kind;
 use crate::error::{Error, Result};
 use crate::settings::installation::CONFIG_DIR;
 use ironpage_endpoint::{Error as EndpointError, programs};
-use ironpage_s3::Location;
+use ironpage_s3::{KeyFile, Location};
 use std::collections::BTreeMap;
 use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
@@ -28,9 +28,17 @@ pub fn values(kind: Kind, file: &Path) -> Result<BTreeMap<String, String>> {
 
 pub(crate) fn bucket_location(values: &BTreeMap<String, String>) -> Option<Location> {
     let text = |name: &str| values.get(name).cloned();
-    let [credentials, ca] = ["s3_credentials", "s3_ca"].map(|name| text(name).map(Into::into));
+    let [credentials, ca, key_file] = ["s3_credentials", "s3_ca", "encryption_key"].map(|name| text(name).map(Into::into));
     let addressing = text("s3_addressing").and_then(|text| text.parse().ok());
-    Some(Location { url: text("bucket")?, endpoint: text("s3_endpoint"), region: text("s3_region"), credentials, ca, addressing })
+    Some(Location {
+        url: text("bucket")?,
+        endpoint: text("s3_endpoint"),
+        region: text("s3_region"),
+        credentials,
+        ca,
+        addressing,
+        key_file,
+    })
 }
 
 /// Finds what a daemon only notices when it opens its ports, its files and its bucket. By then, a restart has stopped the old one.
@@ -52,6 +60,7 @@ fn check_places(values: &BTreeMap<String, String>) -> std::result::Result<(), St
     if let Some((name, Some(path))) = needed.iter().find(|(_, path)| path.as_ref().is_some_and(|path| !path.exists())) {
         return Err(format!("{name} needs {}, which does not exist", path.display()));
     }
+    path("encryption_key").map(KeyFile::read).transpose().map_err(|error| error.to_string())?;
     // Without a file, the keys of a store come from the daemon's environment, which is not ours.
     let location = bucket_location(values).filter(|it| it.credentials.is_some() || it.directory().is_some());
     location.map_or(Ok(()), |location| bucket::run(async { Ok(location.open().map(drop)?) }).map_err(|error| error.to_string()))

@@ -2,12 +2,17 @@
 
 use crate::cluster::{Cluster, DEFAULT_PORT_BASE, DEVICE_MODEL};
 use crate::daemons;
+use crate::luks::{self, Disk};
+use ironpage_agent::machine::member::Member;
+use ironpage_agent::machine::storage::Kind;
+use ironpage_agent::machine::storage::config::Config;
 use ironpage_endpoint::installed::{self, Server, pg_config, server_version};
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::state::State;
 use ironpage_endpoint::user::Owner;
 use ironpage_endpoint::{port, sys};
 use ironpage_layout::postgres::version::release_in_words;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -127,6 +132,49 @@ fn space(dir: &Path) -> Finding {
     }
 }
 
+/// One finding for each disk with data. Only the bucket is encrypted by Ironpage itself.
+fn encryption(dir: &Path) -> Vec<Finding> {
+    let (cluster, mut places) = (Cluster::open(dir).ok(), vec![dir.to_path_buf()]);
+    let bucket = cluster.as_ref().and_then(|cluster| crate::installed::bucket_location(cluster).ok()?);
+    if let Some(cluster) = &cluster {
+        places.push(cluster.settings.compute_dir.clone());
+        places.extend(daemons::all(cluster).into_iter().filter(|daemon| !daemon.is_elsewhere()).map(|daemon| daemon.dir));
+    }
+    let mut is_wanted = bucket.as_ref().is_some_and(|bucket| bucket.key_file.is_some());
+    if let Ok(member) = Member::open(dir) {
+        let (machine, mut configs) = (member.machine(), Vec::new());
+        let own = machine.places();
+        configs.extend([Kind::Safekeeper, Kind::Pageserver].into_iter().filter_map(|kind| Config::read(&own, kind).ok()));
+        is_wanted |= configs.iter().any(|config| config.get("encryption_key").is_some());
+        places.extend(configs.iter().filter_map(|config| config.path("dir")).chain([machine.compute_dir.clone()]));
+    }
+    places.extend(bucket.filter(|bucket| bucket.key_file.is_none()).and_then(|bucket| bucket.directory()));
+    let mut disks = BTreeMap::<Disk, Vec<String>>::new();
+    for place in places.iter().map(|place| std::path::absolute(place).unwrap_or(place.clone())) {
+        let on_disk = disks.entry(luks::disk_of(&existing(&place))).or_default();
+        if !on_disk.iter().any(|above| place.starts_with(above)) {
+            on_disk.push(place.display().to_string());
+        }
+    }
+    for area in luks::swap_areas() {
+        disks.entry(luks::disk_of(&area)).or_default().push(format!("swap in {}", area.display()));
+    }
+    let level = if is_wanted { Level::Warn } else { Level::Ok };
+    let finding = |(disk, places): (Disk, Vec<String>)| {
+        let (what, places) = ("encryption", places.join(", "));
+        match disk {
+            Disk::Encrypted => ok(what, format!("dm-crypt under {places}")),
+            Disk::Plain(name) => Finding {
+                level,
+                what,
+                text: format!("{name} is not encrypted, and has {places}: LUKS would protect a stolen disk"),
+            },
+            Disk::Unknown => Finding { level, what, text: format!("not known for {places}, where no block device can be asked") },
+        }
+    };
+    disks.into_iter().map(finding).collect()
+}
+
 fn device_model(dir: &Path) -> Finding {
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_path_buf());
     let model = dir.join(DEVICE_MODEL);
@@ -224,6 +272,7 @@ fn ports(dir: &Path) -> Vec<Finding> {
 
 pub fn examine(dir: &Path) -> Vec<Finding> {
     let mut findings = vec![kernel(), io_uring(), direct_io(dir), memlock(), space(dir), device_model(dir), user(dir)];
+    findings.extend(encryption(dir));
     findings.extend(postgres());
     findings.push(programs());
     findings.extend(ports(dir));

@@ -78,11 +78,16 @@ fn variable(name: &str) -> Option<String> {
 }
 
 fn read(file: &Path) -> Result<Keys, String> {
+    parse(&read_text(file)?, variable("AWS_PROFILE").as_deref())
+}
+
+/// Blocks.
+pub(crate) fn read_text(file: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     std::fs::File::open(file)
         .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
         .map_err(|error| error.to_string())?;
-    parse(&decode(&bytes), variable("AWS_PROFILE").as_deref())
+    Ok(decode(&bytes))
 }
 
 /// PowerShell saves text as UTF-16.

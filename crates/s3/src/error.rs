@@ -25,6 +25,8 @@ pub enum Error {
     Credentials { place: String, problem: String },
     #[error("cannot use the certificates in {}, which --s3-ca names: {problem}", file.display())]
     Ca { file: PathBuf, problem: String },
+    #[error("cannot use the key file {}: {problem}", file.display())]
+    KeyFile { file: PathBuf, problem: String },
     #[error("--s3-ca has no effect without TLS: write https:// in --s3-endpoint")]
     CaWithoutTls,
     #[error("--s3-addressing virtual-host needs {0}: change that, or use --s3-addressing path")]

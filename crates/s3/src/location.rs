@@ -3,6 +3,7 @@
 use crate::address::{Address, Addressing};
 use crate::connection::Connection;
 use crate::credentials::Source;
+use crate::keys::Keys;
 use crate::store::Store;
 use crate::{Error, doctor};
 use ironpage_bucket::{Bucket, Bytes, Directory, Put};
@@ -28,6 +29,10 @@ pub struct Location {
     /// Without it, the bucket's name goes into the path at an `endpoint`, and into the host name at Amazon S3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub addressing: Option<Addressing>,
+    /// With a key file, or else the systemd credential `ironpage-key`, the tenants' objects are encrypted. It is not saved with the
+    /// rest, because it stays when a cluster moves to another bucket.
+    #[serde(skip)]
+    pub key_file: Option<PathBuf>,
 }
 
 impl Location {
@@ -43,11 +48,17 @@ impl Location {
 
     /// Checks the settings and sends nothing. It blocks while it reads the credentials and the system's certificates.
     pub fn open(&self) -> Result<Bucket, Error> {
+        let keys = Keys::find(self.key_file.as_deref())?;
         match self.directory() {
-            None => Ok(Bucket::new(&self.url, self.store()?)),
-            Some(path) if *self != (Location { url: self.url.clone(), ..Location::default() }) => Err(Error::NotAStore(path)),
-            Some(path) => Ok(Bucket::new(&self.url, Directory::new(path))),
+            None => Ok(Bucket::with_keys(&self.url, self.store()?, keys)),
+            Some(path) if *self != self.without_store() => Err(Error::NotAStore(path)),
+            Some(path) => Ok(Bucket::with_keys(&self.url, Directory::new(path), keys)),
         }
+    }
+
+    /// The same without the settings that only a store has.
+    pub fn without_store(&self) -> Location {
+        Location { url: self.url.clone(), key_file: self.key_file.clone(), ..Location::default() }
     }
 
     /// Checks with a few small objects that Ironpage can use the bucket. For a store, it also writes the object `features`.

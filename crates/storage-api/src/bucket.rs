@@ -53,7 +53,22 @@ pub struct Tenant {
     pub metadata_in_bucket: bool,
     /// Bytes of all its objects, also of those that are about to be deleted.
     pub bytes: u64,
+    /// `None` if its pageserver has no key file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
     pub branches: Vec<Branch>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Encryption {
+    /// The name of the key that wraps the tenant's newest keyring. `None` until the pageserver has made or opened one.
+    pub wrapping_key: Option<String>,
+    /// Whether that keyring is confirmed, and the earlier ones are deleted. No other wrapping key is needed then.
+    pub is_confirmed: bool,
+    /// Each rotation adds one.
+    pub data_keys: u64,
+    /// Bytes of the objects from before the encryption that are still to be replaced. `None` until the objects are listed.
+    pub unencrypted_bytes: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -111,16 +126,25 @@ pub struct Unrecovered {
     pub name: String,
     /// The objects that are missing or damaged, and then what that would cost.
     pub reasons: Vec<String>,
+    /// Whether the reason is a key that is not available, and not damage.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_key: bool,
 }
 
 impl fmt::Display for Unrecovered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Unrecovered { name, reasons, .. } = self;
+        let Unrecovered { id, name, reasons, lacks_key } = self;
+        write!(f, "tenant '{name}' is not recovered, and nothing of it is deleted: {}. ", reasons.join("; "))?;
+        if *lacks_key {
+            return write!(
+                f,
+                "Provide the key, and run `ironpage tenant recover {name}`. If the key is gone for good, so is the data: delete \
+                 tenants/{id}/ in the bucket, and add --accept-loss"
+            );
+        }
         write!(
             f,
-            "tenant '{name}' is not recovered, and nothing of it is deleted: {}. Put the objects back from a copy and run `ironpage \
-             tenant recover {name}`, or add --accept-loss to go on with what is left",
-            reasons.join("; ")
+            "Put the objects back from a copy and run `ironpage tenant recover {name}`, or add --accept-loss to go on with what is left"
         )
     }
 }

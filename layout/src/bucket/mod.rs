@@ -1,5 +1,6 @@
 //! What a bucket contains, and the small files that say who may write to it. docs/internals/bucket-design.md explains the whole.
 
+pub mod chunk;
 mod inventory;
 mod name;
 mod register;

@@ -36,7 +36,8 @@ impl Mirror {
     pub async fn inherit(&self, branches: &Branches) -> Result<Inherited, MirrorError> {
         let (begun, contents) = (now(), self.list().await?);
         let mut inherited = Inherited::new();
-        for item in contents.inventories() {
+        // A deleted tenant needs nothing of them, and its key may be gone.
+        for item in contents.inventories().filter(|_| !self.is_deleted(branches)) {
             if let Some(loaded) = contents.load(item).await?.filter(|loaded| loaded.lost_manifests().next().is_none()) {
                 let is_complete = loaded.layers().all(|(entry, layer)| contents.has(entry.timeline, layer));
                 self.inherited.replace(is_complete.then(|| Rc::new(Facts::inherited(&loaded))));
@@ -72,7 +73,10 @@ impl Mirror {
                     last = Listing { begun, took: begun.elapsed(), errors };
                 }
                 let due = self.tracker.borrow().due(now());
-                in_parallel(due, REQUESTS_MAX, async |(item, length)| self.read_back(item, length).await).await?;
+                in_parallel(due, REQUESTS_MAX, async |(item, length)| self.read_back(branches, item, length).await).await?;
+                if self.is_purged(branches) {
+                    self.bucket().erase_keys(self.tenant, async || self.may_delete().await).await?;
+                }
                 let is_purged = was_purged && self.is_purged(branches);
                 if is_purged {
                     self.note(|attachment| Attachment { is_purged, ..attachment }).await?;
@@ -138,19 +142,24 @@ impl Mirror {
         }
     }
 
-    async fn read_back(&self, item: Item, length: u64) -> Result<(), MirrorError> {
+    async fn read_back(&self, branches: &Branches, item: Item, length: u64) -> Result<(), MirrorError> {
         let _permit = if let Item::Layer(..) = item { Some(self.shared.layers.take().await) } else { None };
-        let (sent, finding) = (now(), self.examine(item, length, async |bytes| is_intact(item, &bytes).await).await?);
+        let (sent, finding) = (now(), self.examine(branches, (item, length), async |bytes| is_intact(item, &bytes).await).await?);
         if self.tracker.borrow_mut().read_back(item, finding, (sent, now())) {
             self.report(item, finding).await;
         }
         Ok(())
     }
 
-    pub async fn examine(&self, item: Item, length: u64, is_intact: impl AsyncFn(Bytes) -> bool) -> Result<Finding, MirrorError> {
+    pub async fn examine(
+        &self,
+        branches: &Branches,
+        (item, length): (Item, u64),
+        is_intact: impl AsyncFn(Bytes) -> bool,
+    ) -> Result<Finding, MirrorError> {
         let check = async |bytes: Bytes| (bytes.len() as u64 == length && is_intact(bytes).await).then_some(()).ok_or(());
         Ok(match self.bucket().get_checked(&item.key(self.tenant), length, check).await? {
-            Some(Ok(())) => Finding::Intact,
+            Some(Ok(())) => self.intact(branches).await?,
             Some(Err(())) => Finding::Damaged,
             None => Finding::Missing,
         })

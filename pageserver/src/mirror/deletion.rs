@@ -13,6 +13,7 @@ const DELETIONS_MAX: usize = 64 * BATCH;
 
 impl Mirror {
     pub async fn delete_garbage(&self, branches: &Branches) -> Result<(), MirrorError> {
+        self.bucket().delete_old_keyrings(self.tenant, async || self.may_delete().await).await?;
         let Some(confirmed) = self.tracker.borrow().confirmed().cloned() else { return Ok(()) };
         let mut garbage = self.tracker.borrow_mut().garbage();
         garbage.retain(|item| match item {

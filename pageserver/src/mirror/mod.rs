@@ -4,7 +4,8 @@
 //! metadata. `publish` uploads layers, manifests and inventories, and `wal` the WAL. `audit` finds out what the bucket really has,
 //! `deletion` removes what nobody needs there, and `trim` does so at the safekeepers. One `heartbeat` for all tenants checks that
 //! the cluster still owns the bucket. `bundles` uploads what clean stops have kept, and `handover` ends the mirror of a tenant
-//! that moves. `scrub` reads confirmed objects again. docs/internals/bucket-design.md explains the whole.
+//! that moves. `scrub` reads confirmed objects again, and `encryption` looks after the keys.
+//! docs/internals/bucket-design.md explains the whole.
 
 pub(crate) mod attachment;
 mod audit;
@@ -12,6 +13,7 @@ mod bundles;
 mod config;
 pub(crate) mod contents;
 mod deletion;
+mod encryption;
 mod error;
 mod generation;
 mod handover;
@@ -58,6 +60,8 @@ use tenant::Mirror;
 /// Number of whole layers that all tenants together have in memory, and the same for WAL segments and for pieces of them.
 const TRANSFERS_MAX: usize = 4;
 const PIECES_MAX: usize = 16;
+/// Number of old objects that are being encrypted.
+const CONVERSIONS_MAX: usize = 2;
 /// Number of tenants that ask the safekeepers' registers, or list their objects, at the same time. As many more may ask for a request.
 const QUESTIONS_MAX: usize = 32;
 /// Number of small requests that one task has under way.
@@ -102,6 +106,7 @@ struct Shared {
     urgent_questions: Permits,
     listings: Permits,
     repairs: Permits,
+    conversions: Permits,
     /// Number of objects that the store had acknowledged, and then lost or damaged.
     lost: Cell<u64>,
     is_stopping: Cell<bool>,
@@ -127,6 +132,7 @@ impl Mirrors {
             urgent_questions: Permits::new(QUESTIONS_MAX),
             listings: Permits::new(QUESTIONS_MAX),
             repairs: Permits::new(QUESTIONS_MAX),
+            conversions: Permits::new(CONVERSIONS_MAX),
             lost: Cell::new(0),
             is_stopping: Cell::new(false),
             claimed: Notify::new(),

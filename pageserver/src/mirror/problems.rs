@@ -18,6 +18,8 @@ pub(super) enum Task {
     Publish,
     Metadata,
     Bundles,
+    Keys,
+    Conversion,
     Audit,
     Deletion,
     Trim,
@@ -77,6 +79,7 @@ impl Problems {
             Task::Generation => true,
             Task::Heartbeat | Task::Wal(_) | Task::Publish => problem.is_lasting,
             Task::Metadata | Task::Bundles | Task::Audit | Task::Deletion | Task::Trim | Task::Move | Task::Repair => false,
+            Task::Keys | Task::Conversion => false,
         })
     }
 

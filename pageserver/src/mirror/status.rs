@@ -37,9 +37,11 @@ impl Mirrors {
             problems.push(format!("{}: the heartbeat has waited {} s for the store", shared.problems.subject, silence.as_secs()));
         }
         problems.extend(mirrors.iter().flat_map(|mirror| mirror.holes(branches)));
+        problems.extend(mirrors.iter().filter(|mirror| mirror.is_failing()).filter_map(|mirror| mirror.unknown_key()));
         let unrecovered = branches.unrecovered();
         problems.extend(unrecovered.iter().map(ToString::to_string));
         problems.extend(shared.config.bucket.archive_problem());
+        problems.extend(shared.config.bucket.key_problem());
         Some(Status {
             is_replaced: match &shared.config.placements {
                 Some(placements) => placements.other_host().is_some(),
@@ -121,6 +123,7 @@ impl Mirror {
             metadata_at_safekeepers: self.copied.borrow().number == metadata.number,
             metadata_in_bucket: in_bucket.number == metadata.number && !self.is_deposed(),
             bytes: tracker.bytes() + self.wal.bytes(),
+            encryption: self.bucket().encryption_of(self.tenant),
             branches: shown.collect(),
         })
     }

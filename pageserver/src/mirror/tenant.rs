@@ -143,6 +143,7 @@ impl Mirror {
         let running = mirror.clone();
         drop(ironpage_io::spawn(async move {
             race(running.end.wait_for(Option::is_some), running.run(&branches)).await;
+            running.bucket().forget_keys(tenant);
             running.is_running.set(false);
             // A fenced mirror stays, so that no new one claims the tenant.
             if !running.is_fenced() {
@@ -158,10 +159,12 @@ impl Mirror {
         let ownership = self.retry(Task::Generation, async || self.attach(branches).await).await;
         let at_safekeepers = race(self.copy_metadata(branches, &ownership), Box::pin(self.tend_registers(branches, &ownership)));
         let in_bucket = async {
+            self.bucket().own_keys(self.tenant);
             let inherited = self.retry(Task::Audit, async || self.inherit(branches).await).await;
             let uploads = race(Box::pin(self.publish(branches, inherited)), Box::pin(self.archive(branches)));
             let upkeep = race(Box::pin(self.audit(branches)), Box::pin(self.trim(branches)));
-            race(race(uploads, upkeep), Box::pin(self.keep_bundles(branches))).await
+            let others = race(Box::pin(self.keep_bundles(branches)), Box::pin(self.keep_encrypted(branches)));
+            race(race(uploads, upkeep), others).await
         };
         race(Box::pin(at_safekeepers), Box::pin(in_bucket)).await;
     }

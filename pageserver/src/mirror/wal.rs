@@ -309,7 +309,7 @@ impl Mirror {
                 let (_permit, timeline) = (permits.take().await, self.written(branches, id)?);
                 self.attempt(Task::Wal(id), Box::pin(self.do_job(branches, &timeline, piece, job))).await
             };
-            if done.await != Some(Finding::Intact) {
+            if !matches!(done.await, Some(Finding::Intact | Finding::AwaitsKey)) {
                 sleep(RETRY_MAX).await;
             }
             self.wal.timelines.borrow_mut().entry(id).and_modify(|archived| _ = archived.busy.remove(&(lane, piece.begin)));
@@ -321,7 +321,8 @@ impl Mirror {
     async fn do_job(&self, branches: &Branches, timeline: &Timeline, piece: WalPiece, job: Job) -> Result<Finding, MirrorError> {
         let (id, item, sent) = (timeline.id(), Item::Wal(timeline.id(), piece), now());
         let finding = if let Job::Check(Some(crc)) = job {
-            self.examine(item, piece.length(), async |bytes| on_helper(async move || crc32c(&bytes)).await == crc).await?
+            self.examine(branches, (item, piece.length()), async |bytes| on_helper(async move || crc32c(&bytes)).await == crc)
+                .await?
         } else {
             let members = branches.state().branch(self.tenant, id).map_or(Vec::new(), |branch| self.shared.pool.of(branch));
             let Some((crc, ours)) = verified_wal::read(timeline, members, piece).await? else {
@@ -335,7 +336,8 @@ impl Mirror {
             }
             // Safekeepers may differ in the bytes before a timeline's start.
             let own = timeline.record().start_lsn.since(piece.begin) as usize..;
-            self.examine(item, piece.length(), async |theirs| theirs.get(own.clone()) == ours.get(own.clone())).await?
+            self.examine(branches, (item, piece.length()), async |theirs| theirs.get(own.clone()) == ours.get(own.clone()))
+                .await?
         };
         if self.wal.with(id, |archive| archive.read_back(piece, finding, (sent, now()))) == Some(true) {
             self.report(item, finding).await;

@@ -40,11 +40,33 @@ struct Built {
 
 impl Attempt<'_> {
     /// Leaves no file of a tenant that it does not recover. Without an attachment, nobody touches that tenant's objects.
+    ///
+    /// The lack of a key is never accepted as a loss, because the operator may only have named the wrong key file. A tenant that the
+    /// map has placed here fails instead, and is tried again: this machine may get a new key a moment after the others.
     pub async fn recover_tenant(
         &self,
         (tenant, placement): (TenantId, Option<PlacementNumber>),
         newest: Version,
         loss: Loss,
+    ) -> Result<Outcome, RecoveryError> {
+        let (bucket, mut name) = (&self.bucket.bucket, tenant.to_string());
+        bucket.forget_keys(tenant);
+        let result = self.try_tenant((tenant, placement), newest, (loss, &mut name)).await;
+        match bucket.lacking_key(tenant).filter(|_| placement.is_none() && !matches!(result, Ok(Ok(_)))) {
+            None => result,
+            Some(why) => {
+                remove_files(&self.config.dir, tenant).await?;
+                Ok(Err(Unrecovered { id: tenant, name, reasons: vec![why], lacks_key: true }))
+            }
+        }
+    }
+
+    /// Sets `known_name` if the safekeepers have it.
+    async fn try_tenant(
+        &self,
+        (tenant, placement): (TenantId, Option<PlacementNumber>),
+        newest: Version,
+        (loss, known_name): (Loss, &mut String),
     ) -> Result<Outcome, RecoveryError> {
         let (registers, epoch) = (Registers::new(self.pool, tenant), self.bucket.owner.epoch);
         let novelty = match self.registered.contains(&tenant) {
@@ -60,9 +82,14 @@ impl Attempt<'_> {
             ownership => ownership?,
         };
         let (generation, copy) = (ownership.claim().generation, registers.fetch(&ownership).await?);
+        if let Some(Record::Tenant(record)) = copy.as_ref().and_then(|copy| copy.records.first()) {
+            known_name.clone_from(&record.name);
+        }
         // Only from now on is it certain that nobody deletes what the listing shows.
         let contents = Contents::list(&self.bucket.bucket, tenant).await?;
-        let all = [copy, contents.newest_metadata().await?];
+        // A tenant that the safekeepers know as deleted needs no key.
+        let is_deleted = copy.as_ref().is_some_and(|copy| copy.records.is_empty() && copy.version >= contents.newest_version());
+        let all = [copy, if is_deleted { None } else { contents.newest_metadata().await? }];
         let is_expected = self.expected.as_ref().map(|expected| expected.contains(&tenant));
         let has_only = |is_of_kind: fn(&Item) -> bool| contents.lengths.keys().all(is_of_kind);
         let (name, Built { mut recovered, losses, .. }) = match all.into_iter().flatten().max_by_key(|metadata| metadata.version)
@@ -70,7 +97,10 @@ impl Attempt<'_> {
             Some(metadata) => {
                 let source = Source { contents: &contents, metadata, generation };
                 match source.metadata.records.first() {
-                    Some(Record::Tenant(record)) => (record.name.clone(), self.best_build(&source, record, loss).await?),
+                    Some(Record::Tenant(record)) => {
+                        self.bucket.bucket.open_keys(tenant).await?;
+                        (record.name.clone(), self.best_build(&source, record, loss).await?)
+                    }
                     _ => (tenant.to_string(), Built::default()),
                 }
             }
@@ -87,7 +117,8 @@ impl Attempt<'_> {
         let report = &mut recovered.report;
         if !losses.is_empty() && loss == Loss::Refused && !planted("loss-accepted-silently") {
             remove_files(&self.config.dir, tenant).await?;
-            return Ok(Err(Unrecovered { id: tenant, name, reasons: [std::mem::take(&mut report.damage), losses].concat() }));
+            let reasons = [std::mem::take(&mut report.damage), losses].concat();
+            return Ok(Err(Unrecovered { id: tenant, name, reasons, lacks_key: false }));
         }
         report.losses.extend(losses);
         report.damage.extend(bundles::fetch(&contents, &recovered.records, &self.config.dir).await?);

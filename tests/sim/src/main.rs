@@ -23,6 +23,9 @@ struct Arguments {
     /// Only this scenario: `cores`, `full-queues`, or one of the cluster with a bucket.
     #[arg(long, conflicts_with = "bucket", value_parser = Scenario::parse)]
     scenario: Option<Scenario>,
+    /// The bucket is encrypted.
+    #[arg(long)]
+    encrypted: bool,
     /// Go on after a seed has failed.
     #[arg(long)]
     keep_going: bool,
@@ -116,7 +119,7 @@ fn simulate(arguments: &Arguments, seed: u64, tallies: &mut Tallies) -> Result<(
         Some(Scenario::Bucket(scenario)) => Some(bucket::Plan::of(scenario, seed)),
         _ => (has_all || arguments.bucket).then(|| bucket::Plan::new(seed)),
     };
-    if let Some(plan) = bucket_plan {
+    if let Some(plan) = bucket_plan.map(|plan| if arguments.encrypted { plan.encrypted() } else { plan }) {
         tallies.bucket.merge(&bucket::run(&plan, log).map_err(|failure| format!("seed {seed}, with a bucket: {failure}"))?.tally);
     }
     if has_all {

@@ -12,7 +12,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("crates/telemetry", &[]),
     ("io", &[]),
     ("safekeeper/consensus", &["layout"]),
-    ("crates/s3", &["io", "bucket"]),
+    ("crates/s3", &["layout", "io", "bucket"]),
     ("crates/daemon", &["layout", "storage-api", "io", "telemetry", "auth"]),
     ("crates/map", &["layout", "storage-api"]),
     ("crates/map-store", &["map", "io", "daemon", "auth"]),

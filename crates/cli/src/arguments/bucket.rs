@@ -21,6 +21,8 @@ pub struct BucketArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
+    pub key: KeyArgs,
+    #[command(flatten)]
     pub limits: LimitArgs,
 }
 
@@ -30,7 +32,7 @@ impl From<&BucketArgs> for BucketOptions {
             bucket: args.bucket.clone(),
             abandon_bucket: args.abandon_bucket,
             abandon_layers: args.abandon_layers,
-            store: (&args.store).into(),
+            store: args.key.with(&args.store),
             limits: (&args.limits).into(),
         }
     }
@@ -63,7 +65,21 @@ impl From<&StoreArgs> for StoreOptions {
             s3_credentials: args.s3_credentials.clone(),
             s3_ca: args.s3_ca.clone(),
             s3_addressing: args.s3_addressing,
+            encryption_key: None,
         }
+    }
+}
+
+#[derive(clap::Args)]
+pub struct KeyArgs {
+    /// Key file of an encrypted bucket, from `ironpage encryption create-key`; a cluster remembers it, and encrypts all its objects
+    #[arg(long, value_name = "FILE")]
+    pub encryption_key: Option<PathBuf>,
+}
+
+impl KeyArgs {
+    pub fn with(&self, store: &StoreArgs) -> StoreOptions {
+        StoreOptions { encryption_key: self.encryption_key.clone(), ..store.into() }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The arguments of `ironpage init`, `ironpage machine` and `ironpage join`.
 
 use super::address::parse_listen;
-use super::bucket::StoreArgs;
+use super::bucket::{KeyArgs, StoreArgs};
 use super::{size, time};
 use ironpage_agent::machine::host::parse_host;
 use ironpage_cluster::machines::Role;
@@ -117,6 +117,8 @@ pub struct InitRequest {
     pub bucket: Option<String>,
     #[command(flatten)]
     pub store: StoreArgs,
+    #[command(flatten)]
+    pub key: KeyArgs,
     /// Where other machines reach this one [default: its address towards the store, and port 25439]
     #[arg(long, value_name = "IP[:PORT]", value_parser = parse_listen)]
     pub listen: Option<(IpAddr, Option<u16>)>,

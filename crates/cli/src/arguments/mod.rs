@@ -11,6 +11,7 @@ pub mod config;
 pub mod connect;
 pub mod control;
 mod cores;
+pub mod encryption;
 pub mod endpoint;
 mod endpoint_settings;
 pub mod explain;
@@ -144,6 +145,11 @@ pub enum Command {
     Extension(postgres::ExtensionRequest),
     /// Run the private certificate authority (CA)
     Certs(certs::Request),
+    /// Make and rotate the key of an encrypted bucket
+    Encryption {
+        #[command(subcommand)]
+        subcommand: encryption::Command,
+    },
     /// Issue and renew tokens
     Tokens {
         #[command(subcommand)]
@@ -380,7 +386,7 @@ impl Command {
             Self::Metering(Quota(request)) => request.subcommand.is_some(),
             Self::Metering(Prices(request)) => request.subcommand.is_some(),
             // These write only to places that their arguments or their output name.
-            Self::Init(_) | Self::Join(_) | Self::Events(_) => false,
+            Self::Init(_) | Self::Join(_) | Self::Events(_) | Self::Encryption { .. } => false,
             Self::Login { .. } | Self::Logout | Self::Link(_) | Self::Certs(_) | Self::Export { .. } | Self::S3 { .. } => false,
             Self::Accounts(Audit(_)) | Self::Metering(Usage(_) | Statement(_)) => false,
             Self::Status { .. } | Self::Doctor | Self::Config { .. } | Self::Layers { .. } | Self::Explain { .. } => false,
@@ -395,6 +401,7 @@ impl Command {
         let is_apart =
             matches!(self, Command::Config { .. } | Command::Certs(_) | Command::Completions { .. } | Command::S3 { .. });
         !is_supervisor
+            && !matches!(self, Command::Encryption { subcommand } if !subcommand.needs_cluster())
             && !is_apart
             && !matches!(self, Command::Up { .. } | Command::Init(_) | Command::Down | Command::Destroy { .. })
     }

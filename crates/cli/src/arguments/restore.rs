@@ -1,6 +1,6 @@
 //! The arguments of `ironpage restore`.
 
-use super::bucket::{LimitArgs, StoreArgs};
+use super::bucket::{KeyArgs, LimitArgs, StoreArgs};
 use super::cores::CoreArgs;
 use super::time;
 use ironpage_cluster::restore::request::Request;
@@ -41,6 +41,8 @@ pub struct RestoreArgs {
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub store: StoreArgs,
+    #[command(flatten)]
+    pub key: KeyArgs,
     /// Take all branches back to a time, like 2026-11-22T14:00:00Z or '5 minutes ago' [default: as late as possible]
     #[arg(long, value_name = "TIME", value_parser = time::parse_time, allow_hyphen_values = true)]
     pub at: Option<i64>,
@@ -76,7 +78,7 @@ impl From<&RestoreArgs> for Request {
         Self {
             bucket: args.bucket.clone(),
             config: args.config.clone(),
-            store: (&args.store).into(),
+            store: args.key.with(&args.store),
             at: args.at,
             take_over: args.take_over,
             to: args.to.clone(),

@@ -1,6 +1,6 @@
 //! Decides which commands a joined machine has the pageserver host run. Both machines ask, so no file of the host is ever an argument.
 
-use crate::arguments::{Arguments, Command, certs, control, endpoint, machine, pageserver, safekeeper, time, tokens};
+use crate::arguments::{Arguments, Command, certs, control, encryption, endpoint, machine, pageserver, safekeeper, time, tokens};
 use crate::error::{Error, Result};
 use crate::output;
 use clap::Parser;
@@ -33,6 +33,7 @@ pub fn is_forwarded(command: &Command) -> bool {
             safekeeper::Command::List { .. } | safekeeper::Command::Remove { .. } => true,
         },
         Command::Tokens { subcommand } => !matches!(subcommand, tokens::Command::Issue { out: Some(_), .. }),
+        Command::Encryption { subcommand } => matches!(subcommand, encryption::Command::Status { .. }),
         Command::Certs(request) => request.authority.is_none() && matches!(request.subcommand, certs::Command::Renew { .. }),
         Command::Control { subcommand } => matches!(subcommand, control::Command::NewKey | control::Command::NewLink),
         _ => false,

@@ -82,7 +82,7 @@ pub fn run(dir: &Path, subcommand: &Command) -> Result<()> {
 }
 
 pub fn init(dir: &Path, request: &InitRequest) -> Result<()> {
-    let (&InitRequest { listen, zone, for_restore, .. }, store) = (request, (&request.store).into());
+    let (&InitRequest { listen, zone, for_restore, .. }, store) = (request, request.key.with(&request.store));
     let request = init::Request { bucket: request.bucket.as_deref(), store, listen, zone: zone.and_then(|it| it.0), for_restore };
     output::line(&init::init(dir, &request, &HttpsClient)?)
 }

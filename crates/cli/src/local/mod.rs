@@ -6,6 +6,7 @@ mod config;
 mod control;
 mod destroy;
 mod doctor;
+mod encryption;
 mod endpoint;
 mod explain;
 mod failover;
@@ -112,6 +113,10 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             return Err(error::Error::Refused("a scrub checks all tenants: leave out --tenant".into()).into());
         }
         Command::Scrub(request) => scrub::run(&Cluster::open(dir)?, request)?,
+        Command::Encryption { .. } if arguments.tenant.is_some() => {
+            return Err(error::Error::Refused("the key file is for all tenants: leave out --tenant".into()).into());
+        }
+        Command::Encryption { subcommand } => return Ok(encryption::run(dir, subcommand)?),
         Command::Doctor => return Ok(doctor::doctor(dir)?),
         Command::S3 { subcommand } => s3::run(subcommand)?,
         Command::Safekeeper { subcommand } => safekeeper::run(dir, subcommand)?,

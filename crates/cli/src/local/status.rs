@@ -181,6 +181,16 @@ fn bucket_lines(bucket: &BucketStatus) -> Vec<String> {
     let silent = Vec::from_iter(bucket::silent_pageservers(&bucket.status)).join(" and ");
     let gap = if silent.is_empty() { silent } else { format!(", without the tenants of {silent}") };
     let mut lines = vec![String::new(), format!("bucket {} has {total}{gap}", bucket.status.url)];
+    if bucket.status.tenants.iter().any(|tenant| tenant.encryption.is_some()) {
+        let left = bucket
+            .status
+            .tenants
+            .iter()
+            .map(|it| it.encryption.as_ref().map_or(it.bytes, |it| it.unencrypted_bytes.unwrap_or(0)));
+        let except =
+            Some(left.sum()).filter(|left| *left > 0).map(|left| format!(", except for {} of older objects", bytes(left)));
+        lines.push(format!("it is encrypted{}", except.unwrap_or_default()));
+    }
     let head = ["BRANCH", "UPLOADED", "CONFIRMED", "BEHIND", "LAYERS", "TO UPLOAD", "ONLY THERE", "WAL"];
     // Indented, because scripts take a line that begins with a branch's name for its row in the table above.
     lines.extend(output::table(head, bucket::branches(&bucket.status).map(bucket_row)).iter().map(|line| format!("  {line}")));

@@ -12,7 +12,8 @@ use ironpage_endpoint::progress;
 use ironpage_endpoint::sys::Signals;
 use ironpage_io::time::sleep;
 use ironpage_layout::bucket::{Epoch, Name, Owner};
-use ironpage_s3::Location;
+use ironpage_s3::{KeyFile, Location};
+use std::path::Path;
 use std::time::Duration;
 
 /// How long a store's listing may take to show a new owner.
@@ -39,6 +40,7 @@ fn wanted(cluster: &Cluster, options: &BucketOptions) -> Result<BucketSettings> 
     let mut settings = cluster.settings.bucket.clone().map_or_else(|| BucketSettings::new(Epoch(1)), Ok)?;
     let old = settings.location(&cluster.dir);
     let mut new = options.store.location(options.bucket.as_ref().unwrap_or(&old.url))?;
+    new.key_file = new.key_file.or(old.key_file);
     if options.bucket.is_none() || new.url == old.url {
         let drops_tls = new.endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
         new = Location {
@@ -48,12 +50,43 @@ fn wanted(cluster: &Cluster, options: &BucketOptions) -> Result<BucketSettings> 
             credentials: new.credentials.or(old.credentials),
             ca: new.ca.or(old.ca.filter(|_| !drops_tls)),
             addressing: new.addressing.or(old.addressing),
+            key_file: new.key_file,
         };
     } else {
         // A short grace period was a statement about the old store.
         settings.limits.grace_seconds = None;
     }
-    Ok(BucketSettings { outside: if_outside(cluster, new)?, limits: options.limits.or(settings.limits), ..settings })
+    let encryption_key = new.key_file.clone();
+    if encryption_key != settings.encryption_key {
+        check_key_file(cluster, &new, settings.encryption_key.as_deref())?;
+    }
+    Ok(BucketSettings {
+        outside: if_outside(cluster, new)?,
+        encryption_key,
+        limits: options.limits.or(settings.limits),
+        ..settings
+    })
+}
+
+/// Refuses a key file that would be deleted with the cluster or copied with the bucket, or that lacks the key of the file `before`.
+pub fn check_key_file(cluster: &Cluster, location: &Location, before: Option<&Path>) -> Result<()> {
+    let Some(path) = &location.key_file else { return Ok(()) };
+    let (keys, real) = (KeyFile::read(path)?, path.canonicalize().unwrap_or(path.clone()));
+    if let Some(dir) = [Some(cluster.dir.clone()), location.directory()].into_iter().flatten().find(|dir| real.starts_with(dir)) {
+        return Err(Error::Refused(format!(
+            "the key file must outlive {}, and stay out of its copies: move it elsewhere",
+            dir.display()
+        )));
+    }
+    let in_use = before.and_then(|before| KeyFile::read(before).ok()).filter(KeyFile::is_local).map(|before| before.label());
+    match in_use.filter(|label| keys.label() != *label && !keys.old_labels().contains(label)).zip(before) {
+        None => Ok(()),
+        Some((label, before)) => Err(Error::Refused(format!(
+            "{} lacks key {label}, with which the bucket is encrypted: add the KEY lines of {} at its end",
+            path.display(),
+            before.display()
+        ))),
+    }
 }
 
 /// `None` for the default bucket. Refuses other places that would be moved, copied or destroyed with the cluster.
@@ -71,7 +104,7 @@ pub fn if_outside(cluster: &Cluster, location: Location) -> Result<Option<Locati
             "{} is not this cluster's bucket: move it away, or choose another directory with `--dir DIR`",
             inside.display()
         ))),
-        _ => Ok(Some(location)),
+        _ => Ok(Some(Location { key_file: None, ..location })),
     }
 }
 
@@ -86,7 +119,8 @@ async fn begin(cluster: &mut Cluster, new: BucketSettings) -> Result<()> {
 }
 
 async fn relocate(cluster: &mut Cluster, old: BucketSettings, new: BucketSettings, options: &BucketOptions) -> Result<()> {
-    let (from, to) = (old.location(&cluster.dir), new.location(&cluster.dir));
+    let to = new.location(&cluster.dir);
+    let from = Location { key_file: to.key_file.clone(), ..old.location(&cluster.dir) };
     let may_be_same = from.url == to.url || from.directory().is_some_and(|dir| !dir.exists());
     if may_be_same && to.open()?.owners().await.is_ok_and(|owners| owners.last() == Some(&old.owner)) {
         // Only the way to the bucket has changed: its keys, its store's address, or its mount point.
@@ -106,7 +140,7 @@ async fn relocate(cluster: &mut Cluster, old: BucketSettings, new: BucketSetting
         }
         progress::line(&format!("warning: {loss}"));
     }
-    cluster.save_bucket(BucketSettings { next_owner: Some(owner), ..old })?;
+    cluster.save_bucket(BucketSettings { next_owner: Some(owner), ..old.clone() })?;
     own(&target, owner).await?;
     if let Some(source) = &source {
         copy::copy(source, &target, owner).await?;

@@ -2,7 +2,7 @@
 
 use super::contents::{self, Objects};
 use crate::error::{Error, Result};
-use ironpage_bucket::{Bucket, Put};
+use ironpage_bucket::{Bucket, Listed, Put};
 use ironpage_endpoint::progress;
 use ironpage_io::futures::{join, try_join_all};
 use ironpage_layout::TenantId;
@@ -33,7 +33,13 @@ pub async fn copy(source: &Bucket, target: &Bucket, owner: Owner) -> Result<()> 
     let total = progress::bytes(tenants.values().flat_map(Objects::values).sum());
     progress::line(&format!("copying {total} from {} to {}", source.url(), target.url()));
     for tenant in tenants.into_keys() {
-        copy.tenant(tenant).await?;
+        match copy.tenant(tenant).await {
+            Err(_) if let Some(why) = source.lacking_key(tenant) => {
+                progress::line(&format!("warning: tenant {tenant} is copied without a check, because it cannot be read: {why}"));
+                copy.as_stored(tenant).await?;
+            }
+            copied => copied?,
+        }
     }
     Ok(())
 }
@@ -61,6 +67,7 @@ impl Copying<'_> {
         let mut copied = Objects::new();
         for pass in 0..PASSES_MAX {
             let listed = contents::of_tenant(self.source, tenant).await?;
+            self.source.open_keys(tenant).await?;
             let mut new: Vec<_> = listed.into_iter().filter(|(item, _)| !copied.contains_key(item)).collect();
             // Layers take longest, and the other objects are replaced soonest.
             new.sort_by_key(|(item, _)| matches!(item, Item::Layer(..)));
@@ -80,6 +87,17 @@ impl Copying<'_> {
             "{} changes faster than it can be copied: run the command again when its cluster writes less",
             self.source.url()
         )))
+    }
+
+    /// Copies the objects and keyrings of a tenant whose key is not available. With that key, the copy can be recovered later.
+    async fn as_stored(&mut self, tenant: TenantId) -> Result<()> {
+        for Listed { key, length } in self.source.list_raw(&Name::prefix_of(tenant)).await? {
+            if let Some(bytes) = self.source.get_raw(&key, None, length).await? {
+                self.target.put_raw(&key, bytes, Put::Replace).await?;
+                self.count(length);
+            }
+        }
+        Ok(())
     }
 
     /// Reads both sides until they agree, so that damage in either direction shows. Returns false if the source has no such object.
@@ -114,6 +132,7 @@ impl Copying<'_> {
     }
 
     async fn check_listing(&self, tenant: TenantId, copied: &Objects) -> Result<()> {
+        self.target.scrub_keys(tenant, Duration::ZERO).await?;
         let listed = contents::of_tenant(self.target, tenant).await?;
         match copied.keys().find(|item| !listed.contains_key(item)) {
             None => Ok(()),

@@ -16,7 +16,7 @@ pub struct BucketOptions {
     pub limits: Limits,
 }
 
-/// How to reach an S3-compatible store.
+/// How to reach an S3-compatible store, and the key of an encrypted bucket.
 #[derive(Default, PartialEq, Eq)]
 pub struct StoreOptions {
     pub s3_endpoint: Option<String>,
@@ -24,6 +24,7 @@ pub struct StoreOptions {
     pub s3_credentials: Option<PathBuf>,
     pub s3_ca: Option<PathBuf>,
     pub s3_addressing: Option<Addressing>,
+    pub encryption_key: Option<PathBuf>,
 }
 
 impl StoreOptions {
@@ -37,6 +38,7 @@ impl StoreOptions {
             credentials: absolute(&self.s3_credentials)?,
             ca: absolute(&self.s3_ca)?,
             addressing: self.s3_addressing,
+            key_file: absolute(&self.encryption_key)?,
         };
         let url = match given.directory() {
             Some(dir) => resolve(&dir)?,

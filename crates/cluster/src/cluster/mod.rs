@@ -8,7 +8,7 @@ mod tests;
 
 use crate::error::{Error, Result};
 use crate::settings::bucket::{self, BUCKET_DIR, BucketSettings};
-use crate::settings::file::{DirIdentity, FORMAT, FORMAT_WITH_MAP, FORMAT_WITHOUT_BUCKET, Settings};
+use crate::settings::file::{DirIdentity, FORMAT, FORMAT_WITH_KEY, FORMAT_WITH_MAP, FORMAT_WITHOUT_BUCKET, Settings};
 use crate::settings::installation::{CONFIG_DIR, Installation};
 use crate::settings::pageservers::{self, Pageservers};
 use crate::settings::safekeepers::Set;
@@ -86,9 +86,9 @@ impl Cluster {
         let dir = fs::canonicalize(dir).map_err(|_| missing())?;
         let path = dir.join(storage::SETTINGS_FILE);
         let mut settings = storage::read(&dir)?.ok_or_else(missing)?;
-        if !(FORMAT_WITHOUT_BUCKET..=FORMAT_WITH_MAP).contains(&settings.format) {
+        if !(FORMAT_WITHOUT_BUCKET..=FORMAT_WITH_KEY).contains(&settings.format) {
             let why =
-                format!("it has format {}, this release reads {FORMAT_WITHOUT_BUCKET} to {FORMAT_WITH_MAP}", settings.format);
+                format!("it has format {}, this release reads {FORMAT_WITHOUT_BUCKET} to {FORMAT_WITH_KEY}", settings.format);
             return Err(EndpointError::Damaged { path, why }.into());
         }
         if settings.format < FORMAT {
@@ -157,13 +157,14 @@ impl Cluster {
     }
 
     pub(crate) fn save_bucket(&mut self, bucket: BucketSettings) -> Result<()> {
-        (self.settings.format, self.settings.bucket) = (FORMAT.max(self.settings.format), Some(bucket));
+        let format = if bucket.encryption_key.is_some() { FORMAT_WITH_KEY } else { FORMAT };
+        (self.settings.format, self.settings.bucket) = (format.max(self.settings.format), Some(bucket));
         self.save()
     }
 
     /// Gives the cluster a map, if it has none, and locks earlier releases out. The caller saves.
     pub(crate) fn pageservers_mut(&mut self) -> &mut Pageservers {
-        self.settings.format = FORMAT_WITH_MAP;
+        self.settings.format = FORMAT_WITH_MAP.max(self.settings.format);
         self.settings.pageservers.get_or_insert_default()
     }
 

@@ -148,9 +148,9 @@ pub fn restart_note(cluster: &Cluster) -> Option<String> {
 }
 
 fn bucket_arguments(settings: &BucketSettings, cluster: &Cluster, pageserver: &Daemon) -> Vec<OsString> {
-    let Location { url, endpoint, region, credentials, ca, addressing } = settings.location(&cluster.dir);
+    let Location { url, endpoint, region, credentials, ca, addressing, key_file } = settings.location(&cluster.dir);
     let number = |number: Option<u32>| number.map(|number| number.to_string().into());
-    let options: [(&str, Option<OsString>); 9] = [
+    let options: [(&str, Option<OsString>); 10] = [
         ("--bucket", Some(url.into())),
         ("--bucket-owner", Some(settings.owner.to_string().into())),
         ("--s3-endpoint", endpoint.map(Into::into)),
@@ -158,6 +158,7 @@ fn bucket_arguments(settings: &BucketSettings, cluster: &Cluster, pageserver: &D
         ("--s3-credentials", credentials.map(Into::into)),
         ("--s3-ca", ca.map(Into::into)),
         ("--s3-addressing", addressing.map(|addressing| addressing.name().into())),
+        ("--encryption-key", key_file.map(Into::into)),
         ("--bucket-grace-seconds", number(settings.limits.grace_seconds)),
         ("--max-layer-mib", number(settings.limits.max_layer_mib)),
     ];

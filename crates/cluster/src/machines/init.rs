@@ -35,7 +35,7 @@ use ironpage_endpoint::user::Owner;
 use ironpage_endpoint::{Error as EndpointError, interrupts, progress};
 use ironpage_layout::bucket::Epoch;
 use ironpage_layout::members::Zone;
-use ironpage_s3::Location;
+use ironpage_s3::{KeyFile, Location};
 use std::fs;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
@@ -92,6 +92,12 @@ fn configure(dir: &Path, request: &Request<'_>, programs: &Programs) -> Result<(
     {
         return Err(Error::Refused(format!(
             "{} has another bucket, which `init` does not change",
+            places.file(Kind::Pageserver).display()
+        )));
+    }
+    if request.store.encryption_key.is_some() && config.get("bucket").is_some() && config.get("encryption_key").is_none() {
+        return Err(Error::Refused(format!(
+            "`init` does not encrypt an existing bucket: set encryption_key in {}, as docs/operations/encryption.md describes",
             places.file(Kind::Pageserver).display()
         )));
     }
@@ -297,10 +303,26 @@ fn choose_bucket(request: &Request<'_>, places: &Places, config: &mut Config<'_>
         config.set(setting, Some(Value::File(name.into())));
     }
     (location.credentials, location.ca) = (config.path("s3_credentials"), config.path("s3_ca"));
+    if let Some(file) = &location.key_file {
+        let copy = places.credentials().join(orders::KEY_FILE);
+        if *file != copy {
+            files::replace(&copy, KeyFile::read(file)?.secret_text().as_bytes(), 0o640, Lasting::Durable)?;
+        }
+        config.set("encryption_key", Some(Value::File(orders::KEY_FILE.into())));
+        location.key_file = Some(copy);
+    }
     let owner = bucket::run(async {
-        match (location.open()?.owners().await?.last(), request.for_restore) {
+        let bucket = location.open()?;
+        match (bucket.owners().await?.last(), request.for_restore) {
             (None, false) => choice::prepare(&location, first).await.map(|_| first),
-            (Some(last), true) => new_owner(Epoch(last.epoch.0.saturating_add(1))),
+            (Some(last), true) => {
+                if bucket.check_key_source().is_err() {
+                    progress::line(
+                        "warning: the bucket is encrypted: before the restore, give the pageserver its key file or credential",
+                    );
+                }
+                new_owner(Epoch(last.epoch.0.saturating_add(1)))
+            }
             (None, true) => Err(Error::Refused(format!("{url} has no cluster to restore: check its name and prefix"))),
             (Some(_), false) => Err(Error::Refused(format!(
                 "{url} belongs to another cluster: choose another prefix, or add --for-restore to bring that one back"

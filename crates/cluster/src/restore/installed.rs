@@ -55,9 +55,11 @@ fn acquire(dir: &Path, file: &Path, request: &Request, signals: &Signals) -> Res
         )));
     }
     let owner: Option<BucketOwner> = values.get("bucket_owner").and_then(|text| text.parse().ok());
-    let (location, owner) = installed::bucket_location(&cluster)?
+    let (mut location, owner) = installed::bucket_location(&cluster)?
         .zip(owner)
         .ok_or_else(|| Error::Refused(format!("{} names no bucket", file.display())))?;
+    // A systemd credential is only the pageserver's.
+    location.key_file = location.key_file.or(request.store.encryption_key.clone());
     let is_new = check_new(&cluster);
     bucket::run_until(signals, async {
         let source = Source::open(&location).await?;

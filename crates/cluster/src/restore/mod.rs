@@ -96,10 +96,15 @@ async fn still_runs(request: &Request) -> Result<bool> {
 async fn create(dir: &Path, request: &Request) -> Result<(Cluster, Plan)> {
     let [from, to] = request.locations()?;
     let mut cluster = up::create(dir, request.port_base, &Owner::of_postgres()?)?;
+    choice::check_key_file(&cluster, &to, None)?;
     let (outside, source) = (choice::if_outside(&cluster, to.clone())?, Source::open(&from).await?);
     source.check_tenants(request.at).await?;
-    let settings =
-        BucketSettings { outside, limits: request.limits, ..BucketSettings::new(Epoch(source.owner.epoch.0.saturating_add(1)))? };
+    let settings = BucketSettings {
+        outside,
+        encryption_key: to.key_file.clone(),
+        limits: request.limits,
+        ..BucketSettings::new(Epoch(source.owner.epoch.0.saturating_add(1)))?
+    };
     if request.to.is_some() {
         choice::prepare(&to, settings.owner).await?;
     } else {
@@ -136,9 +141,14 @@ async fn resume(cluster: Cluster, request: &Request) -> Result<(Cluster, Plan)> 
             source.check_silent().await?;
         }
     }
+    if settings.encryption_key.is_some() && to.key_file.is_none() {
+        return Err(Error::Refused("the restore began with --encryption-key: give that again".into()));
+    }
+    choice::check_key_file(&cluster, &to, None)?;
     let mut cluster = up::moved(cluster, request.port_base)?;
     cluster.settings.cores.apply(request.cores);
     cluster.save_bucket(BucketSettings {
+        encryption_key: to.key_file.clone(),
         outside: choice::if_outside(&cluster, to)?,
         limits: request.limits.or(settings.limits),
         ..settings

@@ -37,7 +37,7 @@ impl Request {
         }
         let has_store = both.iter().any(|location| location.directory().is_none());
         Ok(both.map(|location| match location.directory() {
-            Some(_) if has_store => Location { url: location.url, ..Location::default() },
+            Some(_) if has_store => location.without_store(),
             _ => location,
         }))
     }

@@ -36,6 +36,7 @@ impl Source {
                 "there is no cluster in the bucket {url}: give the directory or prefix that contains `owners` and `tenants`"
             )));
         };
+        bucket.check_key_source().map_err(|failure| Error::Refused(failure.to_string()))?;
         // A store may forget the marker's deletion, but only a finished copy ever gets a heartbeat of its owner.
         if bucket.get(copy::UNFINISHED_KEY, 0).await?.is_some() && bucket.heartbeat(owner).await?.is_none() {
             return Err(Error::Refused(format!("{url} is an unfinished copy of another bucket: restore from the original")));
@@ -74,10 +75,15 @@ impl Source {
         let listed = contents::list(&self.bucket, Name::PREFIX).await?;
         self.check_archived().await?;
         let url = self.bucket.url().trim_end_matches('/');
-        let mut inventories = Vec::new();
+        let (mut inventories, mut without_key) = (Vec::new(), None);
         'tenants: for (id, mut objects) in listed {
             for _ in 0..LISTINGS_MAX {
-                if let Some(metadata) = contents::newest(&self.bucket, id, objects.keys()).await? {
+                let newest = contents::newest(&self.bucket, id, objects.keys()).await;
+                if let Some(why) = self.bucket.lacking_key(id).filter(|_| newest.is_err()) {
+                    without_key = Some(why);
+                    continue 'tenants;
+                }
+                if let Some(metadata) = newest? {
                     // That of a deleted tenant has no records.
                     if let Some(Record::Tenant(tenant)) = metadata.records.into_iter().next() {
                         tenants.push(tenant);
@@ -87,6 +93,9 @@ impl Source {
                 objects = contents::of_tenant(&self.bucket, id).await?;
             }
             inventories.push(format!("{url}/{}inventories/", Name::prefix_of(id)));
+        }
+        if let Some(why) = without_key.filter(|_| tenants.is_empty()) {
+            return Err(Error::Refused(format!("no tenant in {url} can be decrypted: {why}")));
         }
         inventories.truncate(NAMED_MAX);
         if tenants.is_empty() && !inventories.is_empty() {

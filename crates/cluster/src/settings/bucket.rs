@@ -11,7 +11,7 @@ use ironpage_s3::Location;
 use serde::{Deserialize, Serialize};
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Name of the default bucket in a cluster's directory.
 pub(crate) const BUCKET_DIR: &str = "bucket";
@@ -26,6 +26,9 @@ pub struct BucketSettings {
     /// The cluster's name in the bucket to which it is moving. It is new, because copies of a cluster have the same `owner`.
     #[serde(default, with = "text::option", skip_serializing_if = "Option::is_none")]
     pub next_owner: Option<Owner>,
+    /// The key file of an encrypted bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption_key: Option<PathBuf>,
     #[serde(flatten)]
     pub limits: Limits,
 }
@@ -33,12 +36,18 @@ pub struct BucketSettings {
 impl BucketSettings {
     /// The default bucket, with a new owner.
     pub fn new(epoch: Epoch) -> Result<BucketSettings> {
-        Ok(BucketSettings { outside: None, owner: new_owner(epoch)?, next_owner: None, limits: Limits::default() })
+        Ok(BucketSettings {
+            outside: None,
+            owner: new_owner(epoch)?,
+            next_owner: None,
+            encryption_key: None,
+            limits: Limits::default(),
+        })
     }
 
     pub fn location(&self, cluster_dir: &Path) -> Location {
         let inside = || Location { url: cluster_dir.join(BUCKET_DIR).display().to_string(), ..Location::default() };
-        self.outside.clone().unwrap_or_else(inside)
+        Location { key_file: self.encryption_key.clone(), ..self.outside.clone().unwrap_or_else(inside) }
     }
 }
 

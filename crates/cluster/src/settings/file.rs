@@ -22,6 +22,8 @@ use std::path::{Path, PathBuf};
 pub const FORMAT: u32 = 5;
 /// Only for a cluster with a map. Earlier releases would start one pageserver, and miss the tenants of the others.
 pub const FORMAT_WITH_MAP: u32 = 6;
+/// Only for a cluster with a key file. Earlier releases would upload everything again, unencrypted.
+pub const FORMAT_WITH_KEY: u32 = 7;
 pub const FORMAT_WITHOUT_BUCKET: u32 = 3;
 
 /// The content of `cluster.json`: ports, places and endpoints. The pageserver keeps the tenants and branches.

@@ -16,6 +16,7 @@ use crate::branches::Branches;
 use crate::layers::Condition;
 use crate::scrub::{damaged, tenant_of};
 use ironpage_bucket::bundle::Bundle;
+use ironpage_bucket::encryption::keyrings_of;
 use ironpage_bucket::{Error, Failure};
 use ironpage_daemon::scrub::{Outcome, Walk};
 use ironpage_io::time::timeout;
@@ -31,6 +32,7 @@ const UPLOAD_WAIT: Duration = Duration::from_secs(60);
 enum Subject {
     Item(Item),
     Bundle(Bundle),
+    Keyrings,
 }
 
 impl Mirrors {
@@ -130,6 +132,7 @@ impl Mirror {
         let bundle = |it: Bundle| Some((it.parts().next()?.key(self.tenant), Subject::Bundle(it), it.length));
         let mut all = Vec::from_iter(items.map(|(item, length)| (item.key(self.tenant), Subject::Item(item), length)));
         all.extend(self.bundles.newest().into_iter().filter_map(bundle));
+        all.extend(self.bucket().encrypts().then(|| (keyrings_of(self.tenant), Subject::Keyrings, 0)));
         all.sort_by(|one, other| one.0.cmp(&other.0));
         all
     }
@@ -141,12 +144,31 @@ impl Mirror {
             Subject::Item(Item::Layer(id, name)) => Box::pin(self.scrub_layer(branches, id, name)).await?,
             Subject::Item(item) => Box::pin(self.scrub_manifest(item, length)).await?,
             Subject::Bundle(bundle) => Box::pin(self.scrub_bundle(branches, bundle)).await?,
+            Subject::Keyrings => Box::pin(self.scrub_keyrings()).await?,
         };
         // The tenant's next owner may have deleted the object.
         if matches!(outcome, Outcome::Damaged { .. }) && matches!(self.confirm_generation().await, Err(MirrorError::Superseded)) {
             return Err(MirrorError::Superseded);
         }
-        Ok(outcome)
+        Ok(match (outcome, self.unknown_key()) {
+            (Outcome::Damaged { message, tables }, Some(cause)) => {
+                Outcome::Damaged { message: format!("{message}. Also, {cause}"), tables }
+            }
+            (outcome, _) => outcome,
+        })
+    }
+
+    async fn scrub_keyrings(&self) -> Result<Outcome, MirrorError> {
+        let subject = &self.problems.subject;
+        Ok(match self.bucket().scrub_keys(self.tenant, self.shared.config.grace).await {
+            Ok(keys) if keys.is_empty() => Outcome::Intact,
+            Ok(keys) => {
+                let urls = Vec::from_iter(keys.iter().map(|key| self.url_of(key))).join(" and ");
+                Outcome::Repaired(format!("{subject}: the keyring in {urls} was damaged or missing, and is stored again"))
+            }
+            Err(error @ Error { failure: Failure::NoKey(_), .. }) => damaged(format!("{subject}: a restore would fail: {error}")),
+            Err(error) => return Err(error.into()),
+        })
     }
 
     fn url_of(&self, key: &str) -> String {

@@ -1,8 +1,9 @@
 //! Checks what would be left of the bucket if the store forgot all its recent writes now, and kept all deletions. Nothing is
 //! promised while old objects have rotted.
 
-use super::objects::{Objects, item_of};
+use super::objects::{Objects, item_of, plain_name};
 use crate::world::TENANT;
+use ironpage_bucket::encryption::SUFFIX;
 use ironpage_layout::bucket::{Inventory, Item};
 use ironpage_layout::layer::manifest::Manifest;
 use ironpage_layout::{Lsn, TimelineId};
@@ -27,19 +28,24 @@ impl Objects {
     /// Whether an inventory names the timeline, even if the store may still forget it.
     pub fn has_inventory_with(&self, timeline: TimelineId) -> bool {
         let inventories = self.present.iter().filter(|(key, _)| matches!(item_of(key), Some(Item::Inventory(_))));
-        let mut entries = inventories.filter_map(|(_, object)| Inventory::decode(&object.bytes).ok()).flat_map(|it| it.entries);
+        let mut entries = inventories
+            .filter_map(|(key, object)| Inventory::decode(&self.plain(key, &object.bytes)).ok())
+            .flat_map(|it| it.entries);
         entries.any(|entry| entry.timeline == timeline)
     }
 
     /// The manifests of each inventory that would be complete, newest first.
     fn safe_inventories(&self) -> impl Iterator<Item = Vec<Manifest>> {
         let keys = self.present.keys().rev().filter(|key| key.contains("/inventories/") && item_of(key).is_some());
-        keys.filter_map(|key| {
-            let entries = Inventory::decode(self.safe(key)?).ok()?.entries;
+        let inspector = self.inspector(|key| self.safe(key));
+        keys.filter_map(move |key| {
+            let encrypted = |key: &str| self.safe(&format!("{key}{SUFFIX}")).filter(|stored| inspector.has_keys_of(stored));
+            let read = |key: &str| self.safe(key).cloned().or_else(|| Some(inspector.decrypt(key, encrypted(key)?)));
+            let entries = Inventory::decode(&read(plain_name(key))?).ok()?.entries;
             let manifests = entries.iter().map(|entry| {
-                let manifest = Manifest::decode(self.safe(&Item::Manifest(entry.timeline, entry.manifest).key(TENANT))?).ok()?;
-                let is_safe = |layer| self.safe(&Item::layer(entry.timeline, layer).key(TENANT)).is_some();
-                manifest.layers.iter().all(is_safe).then_some(manifest)
+                let manifest = Manifest::decode(&read(&Item::Manifest(entry.timeline, entry.manifest).key(TENANT))?).ok()?;
+                let is_safe = |key: String| self.safe(&key).or_else(|| encrypted(&key)).is_some();
+                manifest.layers.iter().all(|layer| is_safe(Item::layer(entry.timeline, layer).key(TENANT))).then_some(manifest)
             });
             manifests.collect()
         })

@@ -1,16 +1,18 @@
 //! Carries out requests at the simulated store: late, wrongly or not at all, if it has troubles.
 
+use super::keys::Keys;
 use super::model::{Seat, Site};
 use super::objects::{Objects, flipped, item_of};
-use super::plan::{Forgets, Plan, Rot, Trouble};
+use super::plan::{Encryption, Forgets, Plan, Rot, Trouble};
 use super::{Event, Events, Shared};
 use crate::random::Random;
+use ironpage_bucket::encryption::SUFFIX;
 use ironpage_bucket::{Bytes, Executor, Failure, Listed, Page, Pending, Put};
 use ironpage_io::driver::simulator::Machine;
 use ironpage_io::time::{Instant, now, sleep, sleep_until};
 use ironpage_layout::bucket::{Inventory, Item};
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,6 +27,8 @@ pub struct Store {
     pub troubles: Vec<(Trouble, Instant, Option<Machine>)>,
     /// Writes and deletions that were sent, by the time at which they happen. They outlive their senders.
     under_way: BTreeMap<(Instant, u64), Change>,
+    /// The objects that were written without a key, in a run with encryption.
+    unencrypted: BTreeSet<String>,
     requests: u64,
     flips: u64,
     ignores_conditions: bool,
@@ -73,9 +77,10 @@ impl Store {
     pub fn new(plan: &Plan, mut random: Random, events: Events) -> Store {
         Store {
             // Five minutes, if the grace period is six.
-            objects: Objects::new(plan.grace() * 5 / 6, events.clone()),
+            objects: Objects::new(plan.grace() * 5 / 6, Keys::new(plan), events.clone()),
             troubles: Vec::new(),
             under_way: BTreeMap::new(),
+            unencrypted: BTreeSet::new(),
             requests: 0,
             flips: 0,
             ignores_conditions: plan.ignores_conditions,
@@ -190,6 +195,11 @@ impl Connection {
         Connection { is_intruder: site.has_lost_bucket.get(), has_read_too_late: Cell::new(false), shared, site, seat }
     }
 
+    /// Whether this is the encrypted form of an object that was written without a key.
+    fn is_copy(&self, key: &str) -> bool {
+        key.strip_suffix(SUFFIX).is_some_and(|plain| self.shared.store.borrow().unencrypted.contains(plain))
+    }
+
     async fn change(&self, key: &str, write: Option<(Bytes, Put)>) -> Result<(), Failure> {
         let (store, result) = (&self.shared.store, Rc::new(Cell::new(None)));
         if self.is_intruder {
@@ -237,7 +247,15 @@ impl Connection {
 impl Executor for Connection {
     fn put<'a>(&'a self, key: &'a str, bytes: Bytes, how: Put) -> Pending<'a, ()> {
         if let Some(Item::Inventory(_)) = item_of(key) {
-            self.seat.check_inventory(&Inventory::decode(&bytes).unwrap_or_else(|error| panic!("{key}: {error}")));
+            match Inventory::decode(&self.shared.store.borrow().objects.plain(key, &bytes)) {
+                Ok(inventory) if !self.is_copy(key) => self.seat.check_inventory(&inventory),
+                Ok(_) => {}
+                // The store may just have forgotten the keyring.
+                Err(error) => assert!(key.ends_with(SUFFIX) && self.shared.store.borrow().objects.has_lost, "{key}: {error}"),
+            }
+        }
+        if item_of(key).is_some() && !key.ends_with(SUFFIX) && self.shared.plan.encryption != Encryption::Never {
+            self.shared.store.borrow_mut().unencrypted.insert(key.into());
         }
         Box::pin(self.change(key, Some((bytes, how))))
     }

@@ -24,6 +24,7 @@ mod ending;
 mod executor;
 mod faults;
 mod journal;
+mod keys;
 mod map_store;
 mod model;
 mod moves;
@@ -38,7 +39,7 @@ mod scrub;
 mod succession;
 mod world;
 
-pub use plan::{Plan, Scenario};
+pub use plan::{Encryption, Plan, Scenario};
 
 use crate::random::Random;
 use crate::tally::{Tally, events};
@@ -133,6 +134,8 @@ events! {
 struct Shared {
     plan: Plan,
     store: RefCell<Store>,
+    /// Whether a pageserver has served the tenant.
+    has_run: Cell<bool>,
     events: Events,
 }
 
@@ -167,10 +170,11 @@ pub fn run(plan: &Plan, log: impl Fn(&str) + 'static) -> Result<Outcome, String>
         log(line);
     };
     let store = RefCell::new(Store::new(plan, Random(plan.seed ^ 0x570e), events.clone()));
-    let shared = Rc::new(Shared { plan: plan.clone(), store, events: events.clone() });
+    let shared = Rc::new(Shared { plan: plan.clone(), store, has_run: Cell::new(false), events: events.clone() });
     let (seed, scenario) = (plan.seed, plan.scenario);
+    let flag = if plan.encryption == Encryption::Never { "" } else { " --encrypted" };
     let trace = crate::caught(seed, log, || world::run(shared))
-        .map_err(|what| format!("{what}; to see it again: ./dev sim --scenario {scenario} --seed {seed}"))?;
+        .map_err(|what| format!("{what}; to see it again: ./dev sim --scenario {scenario} --seed {seed}{flag}"))?;
     events.count(Event::Jump, jumps.get());
     let mut tally = events.0.take();
     EVENT_NAMES.iter().for_each(|name| tally.count(name, 0));

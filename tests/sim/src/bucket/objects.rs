@@ -1,9 +1,12 @@
 //! The objects of the simulated store. A change is durable only after some time, which is shorter than the grace period.
 
+use super::keys::Keys;
 use super::plan::{Forgets, Harm, Kind, Rot};
 use super::{Event, Events};
 use crate::random::Random;
+use crate::world::TENANT;
 use ironpage_bucket::Bytes;
+use ironpage_bucket::encryption::{Inspector, MARKER_KEY, SUFFIX, keyrings_of};
 use ironpage_bucket::owner::HEARTBEATS;
 use ironpage_io::time::Instant;
 use ironpage_layout::bucket::{Item, Name, Owner};
@@ -47,11 +50,16 @@ pub struct Objects {
     /// Whether it has ever forgotten or damaged an object, and whether it has forgotten an owner's.
     pub has_lost: bool,
     pub has_lost_owner: bool,
+    pub keys: Keys,
     events: Events,
 }
 
+pub fn plain_name(key: &str) -> &str {
+    key.strip_suffix(SUFFIX).unwrap_or(key)
+}
+
 pub fn item_of(key: &str) -> Option<Item> {
-    Name::parse(key).map(|name| name.item)
+    Name::parse(plain_name(key)).map(|name| name.item)
 }
 
 pub fn flipped(bytes: &[u8], bit: u64, random: &mut Random) -> Bytes {
@@ -62,9 +70,9 @@ pub fn flipped(bytes: &[u8], bit: u64, random: &mut Random) -> Bytes {
 }
 
 impl Objects {
-    pub fn new(window: Duration, events: Events) -> Objects {
+    pub fn new(window: Duration, keys: Keys, events: Events) -> Objects {
         let (present, durable, recent, lost, copies) = Default::default();
-        Objects { window, present, durable, recent, lost, copies, has_lost: false, has_lost_owner: false, events }
+        Objects { window, present, durable, recent, lost, copies, has_lost: false, has_lost_owner: false, keys, events }
     }
 
     /// Writes an object, or deletes it.
@@ -97,6 +105,19 @@ impl Objects {
         self.durable.get(key).filter(|object| !object.is_damaged && self.present.contains_key(key)).map(|object| &object.bytes)
     }
 
+    /// Knows the keys in the keyrings that `content` gives.
+    pub fn inspector<'a>(&'a self, content: impl Fn(&str) -> Option<&'a Bytes>) -> Inspector {
+        let prefix = keyrings_of(TENANT);
+        let keyrings = self.present.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
+        Inspector::new(&self.keys.masters[..], TENANT, keyrings.filter_map(|(key, _)| content(key)))
+    }
+
+    /// The plaintext of an object, as far as the present keyrings open it.
+    pub fn plain(&self, key: &str, stored: &Bytes) -> Bytes {
+        let inspector = || self.inspector(|key| Some(&self.present[key].bytes));
+        key.strip_suffix(SUFFIX).map_or(stored.clone(), |name| inspector().decrypt(name, stored))
+    }
+
     pub fn cut_power(&mut self, forgets: Forgets, now: Instant, random: &mut Random) {
         let mut has_forgotten_inventory = false;
         for change in std::mem::take(&mut self.recent) {
@@ -117,7 +138,7 @@ impl Objects {
                 (true, true) => {
                     has_forgotten_inventory |= matches!(item, Some(Item::Inventory(_)));
                     self.has_lost = true;
-                    self.has_lost_owner |= change.key.starts_with(Owner::PREFIX);
+                    self.has_lost_owner |= change.key.starts_with(Owner::PREFIX) && change.key != MARKER_KEY;
                     self.events.note(Event::ObjectForgotten);
                     self.events.count(Event::MinutesForgotten, u64::from(now - change.at > Duration::from_secs(240)));
                     self.lost.insert(change.key);
@@ -158,7 +179,7 @@ impl Objects {
                 Kind::Wal => matches!(item_of(key), Some(Item::Wal(..))),
                 // Spare heartbeats are empty.
                 Kind::Heartbeat => key.strip_prefix(HEARTBEATS).is_some_and(|name| name.parse::<Owner>().is_ok()),
-                Kind::Owner => key.starts_with(Owner::PREFIX),
+                Kind::Owner => key.starts_with(Owner::PREFIX) && key != MARKER_KEY,
             };
             let is_settled = |key: &str| !self.copies.contains_key(key) && self.recent.iter().all(|change| change.key != key);
             let keys: Vec<&String> = self.durable.keys().filter(|key| is_of_kind(key) && is_settled(key)).collect();

@@ -3,7 +3,7 @@
 use super::executor::Connection;
 use super::model::{Seat, Site};
 use super::moves::follow_map;
-use super::{Event, Scenario, Shared, operator, repair};
+use super::{Encryption, Event, Scenario, Shared, operator, repair};
 use crate::pageserver::{TENANT_NAME, import, open, start_cores, store_config};
 use crate::random::on_this_core;
 use ironpage_bucket::Bucket;
@@ -45,7 +45,9 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
     seat.awaits_operator.set(false);
     seat.is_metadata_copied.set(false);
     let bytes_per_core = start_cores(plan.seed).await;
-    let bucket = Bucket::new("s3://simulated", Connection::new(shared.clone(), site.clone(), seat.clone()));
+    let has_keys = plan.encryption == Encryption::Always || plan.encryption == Encryption::AfterRestart && shared.has_run.get();
+    let keys = has_keys.then(|| Box::new(shared.store.borrow().objects.keys.clone()) as _);
+    let bucket = Bucket::with_keys("s3://simulated", Connection::new(shared.clone(), site.clone(), seat.clone()), keys);
     if let Some(old) = site.predecessor.as_ref().filter(|_| site.serving().is_none()) {
         // `ironpage restore` does this before it starts the pageserver.
         while bucket.own(site.owner).await != Ok(Verdict::Ours) {
@@ -94,6 +96,7 @@ pub async fn run(shared: Rc<Shared>, site: Rc<Site>, seat: Rc<Seat>) {
         }
     };
     branches.start();
+    shared.has_run.set(true);
     repair::attend(&shared, &site, &seat, &branches).await;
     let imported = (site.predecessor.is_none() && site.serving().is_none()).then(|| site.branches()[0].clone());
     if let Some(main) = &imported {

@@ -215,6 +215,15 @@ pub enum Fault {
     HourIsOver,
 }
 
+/// Since when the pageservers have a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Encryption {
+    Never,
+    Always,
+    /// The first process has none, so its successors encrypt its objects.
+    AfterRestart,
+}
+
 /// Everything a run depends on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
@@ -233,6 +242,7 @@ pub struct Plan {
     pub begins_with_roster: bool,
     /// The time between two passes of the scrubs. With 0 they only run on order, and with `None` they keep their defaults.
     pub scrub_period_ms: Option<u64>,
+    pub encryption: Encryption,
     pub duration_ms: u64,
     /// The faults and their times, in order.
     pub faults: Vec<(u64, Fault)>,
@@ -280,6 +290,7 @@ impl Plan {
             switches_segment: scenario == Scenario::Trim && random.chance(250),
             begins_with_roster: scenario == Scenario::Members && random.chance(600),
             scrub_period_ms: None,
+            encryption: Encryption::Never,
             duration_ms,
             faults: Vec::new(),
         };
@@ -298,6 +309,18 @@ impl Plan {
         }
         plan.scrub_period_ms = random.chance(300).then(|| plan.pause(300, 4000, &mut random).as_millis() as u64);
         plan
+    }
+
+    /// The same plan with an encrypted bucket. Only one pageserver runs at a time in the scenarios that begin without a key.
+    pub fn encrypted(self) -> Plan {
+        use Scenario::*;
+        let encryption = match self.scenario {
+            // It names the objects that it damages by their plain keys.
+            Scrub => Encryption::Never,
+            Store | Minutes | Wipe | Trim | Members if self.seed.is_multiple_of(2) => Encryption::AfterRestart,
+            _ => Encryption::Always,
+        };
+        Plan { encryption, ..self }
     }
 
     pub fn grace(&self) -> Duration {

@@ -51,7 +51,14 @@ impl World {
     /// Without faults, a pass must check everything, and may only report objects that have rotted.
     pub fn expect_no_false_alarm(&mut self) {
         for finding in self.scrub() {
-            let has_rotted = self.shared.store.borrow().objects.copies.keys().any(|key| finding.message.contains(key));
+            let has_rotted = self
+                .shared
+                .store
+                .borrow()
+                .objects
+                .copies
+                .keys()
+                .any(|key| finding.message.contains(super::objects::plain_name(key)));
             assert!(has_rotted, "the scrub has a finding without a cause: {finding:?}");
         }
     }

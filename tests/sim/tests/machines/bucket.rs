@@ -41,6 +41,21 @@ fn every_fault_and_every_event_occurs_and_nothing_is_lost() {
 }
 
 #[test]
+fn an_encrypted_bucket_loses_nothing_through_rotations_and_its_conversion() {
+    use Scenario::*;
+    let seeds = if std::env::var_os("IRONPAGE_SOAK").is_some() { 40 } else { 4 };
+    let plans =
+        [Store, Wipe, Restore, Rivals, Rot, Moves].into_iter().flat_map(|it| (1..=seeds).map(move |seed| Plan::of(it, seed)));
+    let failures = Vec::from_iter(plans.filter_map(|plan| run(&plan.encrypted(), |_| {}).err()));
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn a_replaced_cluster_deletes_no_keyring() {
+    outcome_of(&Plan::of(Scenario::Restore, 1799040998547451).encrypted());
+}
+
+#[test]
 fn a_scrub_repairs_what_has_a_good_copy_and_only_reports_the_rest() {
     let mut tally = Tally::default();
     (1..=5).for_each(|seed| tally.merge(&outcome(Scenario::Scrub, seed).tally));

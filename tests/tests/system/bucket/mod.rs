@@ -4,6 +4,7 @@ mod ancestors;
 mod archive;
 mod damage;
 mod doctor;
+pub mod encryption;
 mod eviction;
 mod faults;
 mod generations;
@@ -18,6 +19,7 @@ mod setup;
 mod stop_warnings;
 mod stores;
 mod trimming;
+mod vault;
 pub mod writer;
 
 use ironpage_tests::s3::{Logged, Server, Verb};

@@ -3,6 +3,7 @@
 
 mod clusters;
 mod control;
+mod encrypted;
 pub mod faults;
 mod interfaces;
 mod pageservers;

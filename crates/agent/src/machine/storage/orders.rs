@@ -25,13 +25,15 @@ use std::time::SystemTime;
 /// All pageservers get these settings of the host's.
 const SHARED: [&str; 7] = ["bucket", "bucket_owner", "bucket_grace_seconds", "s3_endpoint", "s3_region", "s3_addressing", "etcd"];
 /// The same for settings that name a file, with the name of its copy.
-pub const SHARED_FILES: [(&str, &str); 5] = [
+pub const SHARED_FILES: [(&str, &str); 6] = [
     ("s3_credentials", "s3"),
     ("s3_ca", "s3-ca.pem"),
     ("etcd_ca", "etcd-ca.pem"),
     ("etcd_cert", "etcd-client.pem"),
     ("etcd_key", "etcd-client.key"),
+    ("encryption_key", KEY_FILE),
 ];
+pub const KEY_FILE: &str = "encryption.key";
 
 type Values = BTreeMap<String, Option<Value>>;
 pub(super) type Files = BTreeMap<String, Secret>;
@@ -147,6 +149,7 @@ fn read_shared(setting: &str, path: &Path) -> Result<Secret> {
     let lacks = |label| (text.0.matches(&format!("{label}-----")).count() < 2).then(|| format!("it has no complete {label}"));
     let fault = match setting {
         "s3_credentials" => ironpage_s3::check_credentials(&text.0).err(),
+        "encryption_key" => ironpage_s3::KeyFile::parse(&text.0).err(),
         "etcd_key" => lacks("PRIVATE KEY"),
         _ => lacks("CERTIFICATE"),
     };

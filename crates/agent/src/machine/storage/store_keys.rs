@@ -48,6 +48,7 @@ impl StoreKeys {
             credentials: config.path("s3_credentials"),
             ca: config.path("s3_ca"),
             addressing: config.text("s3_addressing").and_then(|text| text.parse().ok()),
+            key_file: None,
         };
         let of_store = orders::SHARED_FILES.into_iter().filter(|(setting, _)| setting.starts_with("s3_"));
         let texts: Vec<Option<&Secret>> = of_store.map(|(_, name)| files.get(name)).collect();

@@ -51,8 +51,13 @@ pub fn init_line(host: &Cluster, store: &Server) -> String {
 
 impl Servers {
     pub fn up(name: &str) -> Servers {
-        let (host, store) = (Cluster::prepare(name), Server::start());
-        run(&host, &init_line(&host, &store));
+        Servers::up_with(Cluster::prepare(name), "")
+    }
+
+    /// `options` go at the end of `init`.
+    pub fn up_with(host: Cluster, options: &str) -> Servers {
+        let store = Server::start();
+        run(&host, &(init_line(&host, &store) + options));
         let b = join(&host, "b", "all");
         assert!(refusal(&host, "up").contains("needs 3 machines with a safekeeper"));
         let c = join(&host, "c", "all");

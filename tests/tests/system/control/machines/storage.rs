@@ -3,6 +3,7 @@
 use super::drains::under_load;
 use super::servers::{Servers, daemons, init_line, join, join_line, power_off, refusal, relay, run, signal_all};
 use super::{Joined, MINUTE, host, machine_of};
+use crate::bucket::encryption::{MARKER, Safe, objects_with};
 use crate::bucket::{assert_says, items};
 use crate::control::secrets::password_in;
 use crate::pageservers::{move_to, wait_for_problem, wait_healthy};
@@ -14,6 +15,11 @@ use std::process::Command;
 
 fn tenant(project: &Project) -> &str {
     project.path.rsplit('/').next().unwrap()
+}
+
+/// As from the backup of the old host.
+fn bring_secret_keys(old: &Cluster, new: &Cluster) {
+    must(Command::new("cp").arg("-a").arg(old.dir.join("storage/authority/secret-keys")).arg(new.dir.join("storage/authority")));
 }
 
 fn has_text(cluster: &Cluster, text: &str) -> bool {
@@ -202,11 +208,44 @@ fn a_lost_cluster_is_restored_on_new_machines() {
     let (others, file) = (["b", "c"].map(|name| join(&new, name, "all")), new.dir.join("storage/pageserver.toml"));
     assert_says(&refusal(&new, "up"), "prepared for a restore");
     run(&new, &format!("restore --config {} --take-over", file.display()));
+    bring_secret_keys(&platform.cluster, &new);
     run(&new, &format!("init --listen {}", relay(&new)));
     run(&new, "restart");
     wait_healthy(&new);
     assert_eq!(sql(&others[0].cluster, "table t").trim(), "7");
     assert_eq!(daemons(&Platform { cluster: new, key: String::new() })[2], "safekeeper-3 pageserver-3 etcd");
+}
+
+#[test]
+fn every_pageserver_follows_the_hosts_key_file_and_new_machines_restore_with_its_copy() {
+    let host = Cluster::prepare("s-encrypted");
+    let safe = Safe::with_key(&host);
+    let Servers { platform, b, c, store } = &Servers::up_with(host, &format!(" --encryption-key {}", safe.file("key")));
+    let (host, project) = (&platform.cluster, platform.project("shop"));
+    let sql = |cluster: &Cluster, sql: &str| cluster.must(&["psql", "--project", "shop", "--", "-Atc", sql]);
+    move_to(host, tenant(&project), 2);
+    sql(&b.cluster, &format!("create table t as select '{MARKER}'"));
+    run(host, &format!("encryption rotate --save-to {}", safe.file("saved-2")));
+    move_to(host, tenant(&project), 3);
+    wait_until("the new key wraps all keyrings", MINUTE, || {
+        let status = b.cluster.json(&["encryption", "status"]);
+        items(&status["tenants"]).iter().all(|it| it["encryption"]["wrapping_key"] == status["wrapping_key"])
+    });
+    assert_says(&refusal(host, "encryption retire"), "grace period");
+    assert!(run(&c.cluster, "doctor").lines().any(|line| line.contains(" encryption ")));
+    ["b", "c"].iter().for_each(|name| drop(run(host, &format!("machine drain {name}"))));
+    [host, &b.cluster, &c.cluster].iter().for_each(|cluster| drop(run(cluster, "down")));
+    assert_eq!(objects_with(store, MARKER), [""; 0]);
+
+    let new = Cluster::prepare("s-decrypted");
+    run(&new, &format!("{} --for-restore --encryption-key {}", init_line(&new, store), safe.file("saved-2")));
+    let (others, file) = (["b", "c"].map(|name| join(&new, name, "all")), new.dir.join("storage/pageserver.toml"));
+    run(&new, &format!("restore --config {} --take-over", file.display()));
+    bring_secret_keys(&platform.cluster, &new);
+    run(&new, &format!("init --listen {}", relay(&new)));
+    run(&new, "restart");
+    wait_healthy(&new);
+    assert_eq!(sql(&others[0].cluster, "table t").trim(), MARKER);
 }
 
 #[test]

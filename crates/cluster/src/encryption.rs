@@ -1,0 +1,239 @@
+//! `ironpage encryption`: makes and changes the key file, which the pageservers follow, and shows how far they are.
+
+use crate::cluster::Cluster;
+use crate::error::{Error, Result};
+use crate::{bucket, installed};
+use ironpage_bucket::Bytes;
+use ironpage_bucket::owner::HEARTBEATS;
+use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::files::{self, Lasting};
+use ironpage_endpoint::progress;
+use ironpage_layout::bucket::Owner;
+use ironpage_s3::{KeyFile, Location};
+use ironpage_storage_api::bucket::{Encryption, Status as BucketStatus};
+use serde::Serialize;
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+/// The most tenants that an error names.
+const NAMED_MAX: usize = 3;
+
+/// Where the operator keeps a copy of the key file.
+pub enum Saving<'a> {
+    File(&'a Path),
+    /// The caller passes the text on.
+    Output(&'a dyn Fn(&str) -> Result<()>),
+}
+
+/// What `encryption status --json` prints.
+#[derive(Serialize)]
+pub struct Status {
+    /// `None` without encryption, and if the pageservers have a systemd credential.
+    pub key_file: Option<PathBuf>,
+    /// The label of the file's key that wraps, and those of the keys that only unwrap.
+    pub wrapping_key: Option<String>,
+    pub old_keys: Vec<String>,
+    pub tenants: Vec<Tenant>,
+    /// What is still to happen, in whole sentences. Empty once all objects are encrypted, and need only `wrapping_key`.
+    pub pending: Vec<String>,
+    /// What keeps the pageservers from their work in the bucket.
+    pub problems: Vec<String>,
+}
+
+#[derive(Serialize)]
+pub struct Tenant {
+    pub id: String,
+    pub name: String,
+    pub encryption: Option<Encryption>,
+}
+
+/// The key file exists only once its copy is saved. Returns the key's label.
+pub fn create_key(path: &Path, saving: &Saving<'_>) -> Result<String> {
+    let (path, keys) = (std::path::absolute(path).at("find", path)?, KeyFile::generate());
+    if path.symlink_metadata().is_ok() {
+        return Err(Error::Refused(format!(
+            "{} exists, and may be the only key of a bucket: choose another file, or use `ironpage encryption rotate`",
+            path.display()
+        )));
+    }
+    let dir = path.parent().unwrap_or(&path);
+    tempfile::tempfile_in(dir).at("create a file in", dir)?;
+    save(&keys, &path, saving)?;
+    create(&path, &keys.secret_text())?;
+    Ok(keys.label())
+}
+
+/// Puts a new key first in the file. Returns its label.
+pub fn rotate(path: &Path, saving: Option<&Saving<'_>>) -> Result<String> {
+    let path = fs::canonicalize(path).at("find", path)?;
+    let mut keys = KeyFile::read(&path)?;
+    keys.rotate();
+    match saving {
+        Some(saving) => save(&keys, &path, saving)?,
+        None if keys.is_local() => {
+            return Err(Error::Refused("a restore will need the new key: add --save-to FILE, or --save-to - to print it".into()));
+        }
+        None => {}
+    }
+    rewrite(&path, &keys).map(|()| keys.label())
+}
+
+/// Takes the old keys out of the file, once no tenant needs them. Returns their labels.
+pub fn retire(cluster: &Cluster, path: &Path) -> Result<Vec<String>> {
+    let path = fs::canonicalize(path).at("find", path)?;
+    let mut keys = KeyFile::read(&path)?;
+    let (old, bucket) = (keys.old_labels(), bucket_status(cluster)?);
+    if old.is_empty() {
+        return Ok(old);
+    }
+    let waiting = waiting_for(cluster, &bucket, Some(&keys.label()))?;
+    if !waiting.is_empty() {
+        let why = waiting.join("; ");
+        return Err(Error::Refused(format!(
+            "the old keys may still be needed: {why}. `ironpage encryption status` shows the progress"
+        )));
+    }
+    keys.retire();
+    rewrite(&path, &keys).map(|()| old)
+}
+
+/// The file that the settings name, unless `given` names another.
+pub fn key_file(cluster: &Cluster, given: Option<&Path>) -> Result<PathBuf> {
+    given.map(PathBuf::from).or(installed::bucket_location(cluster)?.and_then(|location| location.key_file)).ok_or_else(|| {
+        Error::Refused(
+            "the cluster's settings name no key file. docs/operations/encryption.md says how to encrypt the bucket; with a systemd \
+             credential, name the file that it is made from with --key-file"
+                .into(),
+        )
+    })
+}
+
+pub fn status(cluster: &Cluster) -> Result<Status> {
+    let (key_file, bucket) = (installed::bucket_location(cluster)?.and_then(|it| it.key_file), bucket_status(cluster)?);
+    let keys = key_file.as_deref().map(KeyFile::read).transpose()?;
+    let wrapping_key = keys.as_ref().map(KeyFile::label);
+    let mut pending = waiting_for(cluster, &bucket, wrapping_key.as_deref())?;
+    let unencrypted: u64 = bucket.tenants.iter().filter_map(|tenant| tenant.encryption.as_ref()?.unencrypted_bytes).sum();
+    pending.extend((unencrypted > 0).then(|| format!("{} are still to be encrypted", progress::bytes(unencrypted))));
+    let tenants = bucket.tenants.into_iter().map(|it| Tenant { id: it.id.to_string(), name: it.name, encryption: it.encryption });
+    let mut tenants = Vec::from_iter(tenants);
+    tenants.sort_by(|one, other| one.name.cmp(&other.name));
+    let old_keys = keys.iter().flat_map(KeyFile::old_labels).collect();
+    Ok(Status { key_file, wrapping_key, old_keys, tenants, pending, problems: bucket.problems })
+}
+
+/// Reads one object, and fails if its encryption shows damage. `key` may be spelled as the store lists it.
+pub fn decrypt(location: &Location, key: &str) -> Result<Bytes> {
+    let below = key.strip_prefix(&location.url).unwrap_or(key).trim_start_matches('/');
+    let key = below.strip_suffix(ironpage_bucket::encryption::SUFFIX).unwrap_or(below);
+    let missing =
+        || Error::Refused(format!("{} has no object {key}: give a name like tenants/TENANT/TIMELINE/wal/SEGMENT", location.url));
+    bucket::run(async {
+        let bucket = location.open()?;
+        let listed = bucket.list(key).await?.into_iter().find(|object| object.key == key).ok_or_else(missing)?;
+        let check = async |bytes: Bytes| {
+            let is_layer_damaged = key.ends_with(".layer") && ironpage_layout::layer::check(&bytes).is_err();
+            Some(bytes).filter(|bytes| bytes.len() as u64 == listed.length && !is_layer_damaged).ok_or(())
+        };
+        let read = bucket.get_checked(key, listed.length, check).await?.ok_or_else(missing)?;
+        read.map_err(|()| Error::Refused(format!("{key} is damaged: `ironpage scrub` repairs it if a good copy exists")))
+    })
+}
+
+pub fn location(cluster: &Cluster) -> Result<Location> {
+    installed::bucket_location(cluster)?.ok_or_else(no_bucket)
+}
+
+fn no_bucket() -> Error {
+    Error::Refused("the cluster has no bucket".into())
+}
+
+fn bucket_status(cluster: &Cluster) -> Result<BucketStatus> {
+    cluster.api().bucket()?.ok_or_else(no_bucket)
+}
+
+/// Why some tenant may need another wrapping key than `label`, or has none.
+fn waiting_for(cluster: &Cluster, bucket: &BucketStatus, label: Option<&str>) -> Result<Vec<String>> {
+    if let Some(silent) = crate::status::bucket::silent_pageservers(bucket).into_iter().next() {
+        return Ok(vec![format!("{silent} does not answer")]);
+    }
+    let mut groups = std::collections::BTreeMap::<_, Vec<String>>::new();
+    for tenant in cluster.api().tenants()? {
+        let state = match bucket.tenants.iter().find(|it| it.id == tenant.id).map(|it| it.encryption.as_ref()) {
+            None => "no pageserver reports on",
+            Some(None) => "the pageserver has no key file for",
+            Some(Some(Encryption { wrapping_key: None, .. } | Encryption { unencrypted_bytes: None, .. })) => {
+                "no keyring is open yet for"
+            }
+            Some(Some(it)) if label.is_some() && it.wrapping_key.as_deref() != label => "an old key still wraps the keyring of",
+            Some(Some(it)) if !it.is_confirmed => "the bucket's grace period has not passed for the keyring of",
+            Some(Some(_)) => continue,
+        };
+        groups.entry(state).or_default().push(tenant.name);
+    }
+    bucket.unrecovered.iter().for_each(|it| groups.entry("the recovery has not ended for").or_default().push(it.name.clone()));
+    let sentence = |(state, names): (&str, Vec<String>)| {
+        let named = Vec::from_iter(names.iter().take(NAMED_MAX).map(|name| format!("'{name}'"))).join(", ");
+        let more = Some(names.len().saturating_sub(NAMED_MAX)).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
+        format!("{state} tenant{} {named}{}", if names.len() > 1 { "s" } else { "" }, more.unwrap_or_default())
+    };
+    Ok(groups.into_iter().map(sentence).collect())
+}
+
+fn save(keys: &KeyFile, original: &Path, saving: &Saving<'_>) -> Result<()> {
+    let copy = match saving {
+        Saving::Output(print) => return print(&keys.secret_text()),
+        Saving::File(copy) => std::path::absolute(copy).at("find", copy)?,
+    };
+    let place = |path: &Path| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    if place(&copy).is_some_and(|copy| Some(copy) == place(original)) {
+        return Err(Error::Refused("--save-to names the key file itself: choose a place that outlives this machine".into()));
+    }
+    if copy.symlink_metadata().is_ok() {
+        return Err(Error::Refused(format!(
+            "{} exists, and may have a key that is still needed: choose a new file",
+            copy.display()
+        )));
+    }
+    let is_unfit =
+        |dir: &&Path| dir.join("cluster.json").is_file() || [Owner::PREFIX, HEARTBEATS].iter().all(|it| dir.join(it).is_dir());
+    if let Some(dir) = place(&copy).iter().flat_map(|copy| copy.ancestors().skip(1)).find(is_unfit) {
+        return Err(Error::Refused(format!(
+            "{} is a cluster's directory or a bucket, whose readers must not get the key: save it elsewhere",
+            dir.display()
+        )));
+    }
+    create(&copy, &keys.secret_text())?;
+    if KeyFile::read(&copy)? != *keys {
+        return Err(Error::Refused(format!("{} does not have what was written to it: choose another disk", copy.display())));
+    }
+    let device = |path: &Path| Some(path.parent()?.metadata().ok()?.dev());
+    if device(&copy) == device(original) {
+        progress::line(&format!("warning: {} is on the key file's own disk: move it off this machine now", copy.display()));
+    }
+    Ok(())
+}
+
+fn create(path: &Path, text: &str) -> Result<()> {
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path).at("create", path)?;
+    file.write_all(text.as_bytes())
+        .and_then(|()| file.sync_all())
+        .inspect_err(|_| drop(fs::remove_file(path)))
+        .at("write", path)?;
+    Ok(files::sync_parent(path)?)
+}
+
+/// Keeps the file's owner and mode, which let the pageserver read it.
+fn rewrite(path: &Path, keys: &KeyFile) -> Result<()> {
+    let (old, staged) = (fs::metadata(path).at("look at", path)?, path.with_added_extension("new"));
+    files::replace(&staged, keys.secret_text().as_bytes(), 0o600, Lasting::Durable)?;
+    let publish = || {
+        std::os::unix::fs::chown(&staged, Some(old.uid()), Some(old.gid()))?;
+        fs::set_permissions(&staged, fs::Permissions::from_mode(old.mode()))?;
+        fs::rename(&staged, path)
+    };
+    publish().inspect_err(|_| drop(fs::remove_file(&staged))).at("replace", path)?;
+    Ok(files::sync_parent(path)?)
+}

@@ -1,0 +1,71 @@
+//! Looks after the keys of a tenant in an encrypted bucket, and encrypts the objects that it had before. `ironpage_bucket::encryption`
+//! does the work.
+
+use super::problems::Task;
+use super::tenant::Mirror;
+use super::{MirrorError, PERIOD};
+use crate::branches::Branches;
+use ironpage_bucket::Finding;
+use ironpage_io::futures::race;
+use std::time::Duration;
+
+/// The pause after a failure. Vault may be down or refuse every tenant.
+const RETRY_PERIOD: Duration = Duration::from_secs(4);
+
+impl Mirror {
+    /// Runs for ever.
+    pub async fn keep_encrypted(&self, branches: &Branches) {
+        if !self.bucket().encrypts() {
+            return std::future::pending().await;
+        }
+        let keys = self.repeat(branches, Task::Keys, async || self.maintain_keys().await.map(|()| false));
+        race(keys, self.repeat(branches, Task::Conversion, async || self.convert_one().await)).await;
+    }
+
+    /// `step` returns whether it has more to do at once. A deleted tenant needs nothing, and must not get its keys back.
+    async fn repeat(&self, branches: &Branches, task: Task, step: impl AsyncFn() -> Result<bool, MirrorError>) {
+        loop {
+            self.shared.ownership.wait().await;
+            let work = async { if self.is_deleted(branches) { Ok(false) } else { step().await } };
+            match self.attempt(task, Box::pin(work)).await {
+                Some(true) => {}
+                Some(false) => self.pause(PERIOD).await,
+                None => self.pause(RETRY_PERIOD).await,
+            }
+        }
+    }
+
+    async fn maintain_keys(&self) -> Result<(), MirrorError> {
+        self.may_write()?;
+        Ok(self.bucket().maintain_keys(self.tenant, self.shared.config.grace).await?)
+    }
+
+    async fn convert_one(&self) -> Result<bool, MirrorError> {
+        if !self.bucket().has_unencrypted(self.tenant) {
+            return Ok(false);
+        }
+        let _permit = self.shared.conversions.take().await;
+        self.may_write()?;
+        self.bucket().convert_one(self.tenant, self.shared.config.grace, async || self.may_delete().await).await
+    }
+
+    /// The finding for an object that was read back intact.
+    pub async fn intact(&self, branches: &Branches) -> Result<Finding, MirrorError> {
+        // The last inventory of a deleted tenant is not encrypted.
+        let is_safe = self.is_deleted(branches) || self.bucket().confirm_keys(self.tenant, self.shared.config.grace).await?;
+        Ok(if is_safe { Finding::Intact } else { Finding::AwaitsKey })
+    }
+
+    /// A sentence if objects only seem damaged, because their keyring is lost.
+    pub fn unknown_key(&self) -> Option<String> {
+        Some(format!(
+            "{}: some objects cannot be decrypted, because {}",
+            self.problems.subject,
+            self.bucket().unknown_key(self.tenant)?
+        ))
+    }
+
+    pub fn is_deleted(&self, branches: &Branches) -> bool {
+        self.metadata(branches).records.is_empty()
+    }
+}

@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# Records a cluster whose bucket is encrypted, after one rotation, together with its key file.
+#
+#     tests/released/make-encrypted.sh target/release/ironpage tests/released/encrypted-VERSION [COMMIT]
+#
+# It writes OUT.tar.zst, and OUT.commit with the source's commit. tests/tests/system/released/encrypted.rs reads the archive.
+set -euo pipefail
+[ $# = 2 ] || [ $# = 3 ] || { echo "make-encrypted.sh IRONPAGE OUT [COMMIT]" >&2; exit 2; }
+program=$(readlink -f "$1") out=$(readlink -f "$2")
+cd "$(dirname "$0")/../.."
+. packaging/versions.sh
+unset PG_CONFIG
+scratch=$(mktemp -d /var/tmp/ironpage-release.XXXXXX)
+chmod 755 "$scratch"
+ironpage() { "$program" --dir "$scratch/cluster" "$@"; }
+settle() { until ironpage encryption status --check >/dev/null; do sleep 1; done; }
+trap 'ironpage destroy >/dev/null 2>&1 || true; rm -rf "$scratch"' EXIT
+
+ironpage encryption create-key "$scratch/key" --save-to - >/dev/null
+ironpage up --port-base 26000 --detach --postgres "${majors[0]}" --encryption-key "$scratch/key" >/dev/null
+ironpage tenant set main --history 3650d
+ironpage psql -- -qc "create table t as select generate_series(1, 1000) g"
+settle
+ironpage encryption rotate --save-to - >/dev/null
+settle
+ironpage encryption retire
+ironpage psql -- -qc "delete from t where g > 600"
+ironpage down
+
+# The pageserver's layers are left out, because encrypted objects do not compress and have the same data.
+mv "$scratch/key" "$scratch/cluster/key"
+tar -C "$scratch" --sparse --sort=name --exclude=cluster/{endpoints,logs,template,servers,'pageserver-1/*'} -cf - cluster |
+    zstd -19 --long=27 -q -f -o "$out.tar.zst"
+echo "$("$program" --version), commit $(git rev-parse --short "${3:-HEAD}")" >"$out.commit"
+ls -l "$out".*
