@@ -117,6 +117,7 @@ pub fn status(cluster: &Cluster) -> Result<Status> {
     let mut pending = waiting_for(cluster, &bucket, wrapping_key.as_deref())?;
     let unencrypted: u64 = bucket.tenants.iter().filter_map(|tenant| tenant.encryption.as_ref()?.unencrypted_bytes).sum();
     pending.extend((unencrypted > 0).then(|| format!("{} are still to be encrypted", progress::bytes(unencrypted))));
+    pending.extend(bucket.purging.iter().map(|id| format!("the bucket still has objects of the deleted tenant {id}")));
     let tenants = bucket.tenants.into_iter().map(|it| Tenant { id: it.id.to_string(), name: it.name, encryption: it.encryption });
     let mut tenants = Vec::from_iter(tenants);
     tenants.sort_by(|one, other| one.name.cmp(&other.name));
@@ -156,7 +157,7 @@ fn bucket_status(cluster: &Cluster) -> Result<BucketStatus> {
 
 /// Why some tenant may need another wrapping key than `label`, or has none.
 fn waiting_for(cluster: &Cluster, bucket: &BucketStatus, label: Option<&str>) -> Result<Vec<String>> {
-    if let Some(silent) = crate::status::bucket::silent_pageservers(bucket).into_iter().next() {
+    if let Some(silent) = crate::status::bucket::silent_pageservers(bucket).next() {
         return Ok(vec![format!("{silent} does not answer")]);
     }
     let mut groups = std::collections::BTreeMap::<_, Vec<String>>::new();

@@ -20,6 +20,9 @@ pub struct Status {
     /// What keeps the pageserver from uploading, deleting or recovering, in whole sentences.
     pub problems: Vec<String>,
     pub tenants: Vec<Tenant>,
+    /// The ids of the deleted tenants whose objects are still to be deleted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub purging: Vec<String>,
     /// The pageservers that do not answer. Their tenants and their problems are missing here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent_pageservers: Vec<u64>,
@@ -138,7 +141,7 @@ impl fmt::Display for Unrecovered {
         if *lacks_key {
             return write!(
                 f,
-                "Provide the key, and run `ironpage tenant recover {name}`. If the key is gone for good, so is the data: delete \
+                "That was at the last attempt. Provide the key, and run `ironpage tenant recover {name}`. If the key is gone for good, so is the data: delete \
                  tenants/{id}/ in the bucket, and add --accept-loss"
             );
         }

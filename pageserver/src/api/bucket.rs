@@ -23,6 +23,7 @@ impl Call<'_> {
             let new: Vec<_> = other.problems.into_iter().filter(|problem| !status.problems.contains(problem)).collect();
             status.problems.extend(new);
             status.tenants.extend(other.tenants);
+            status.purging.extend(other.purging);
             status.unrecovered.extend(other.unrecovered);
             status.taken_by = status.taken_by.or(other.taken_by);
             // A tenant is recovered by its owner.

@@ -54,6 +54,11 @@ impl Mirrors {
             taken_by: shared.ownership.taken_by.get().map(|owner| owner.to_string()),
             problems,
             tenants: mirrors.iter().filter_map(|mirror| mirror.status(branches)).collect(),
+            purging: mirrors
+                .iter()
+                .filter(|it| it.is_deleted(branches) && !it.is_fenced())
+                .map(|it| it.tenant.to_string())
+                .collect(),
             silent_pageservers: Vec::new(),
             recovery,
         })

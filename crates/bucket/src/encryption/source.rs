@@ -13,6 +13,11 @@ pub trait KeySource {
 
     fn unwrap<'a>(&'a self, tenant: TenantId, wrapped: &'a Wrapped) -> Pending<'a, Vec<u8>>;
 
+    /// Whether the operator has set this source up for the key with this label. If it does not unwrap all the same, the key is lost.
+    fn expects(&self, _label: &str) -> bool {
+        false
+    }
+
     /// Why the next start would not find the keys that are in use.
     fn problem(&self) -> Option<String> {
         None

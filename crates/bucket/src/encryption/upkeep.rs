@@ -2,7 +2,7 @@
 
 use super::keyring::KeyringCopy;
 use super::{Occasion, Tenant};
-use crate::{Bucket, Error, Finding};
+use crate::{Bucket, Error, Failure, Finding};
 use bytes::Bytes;
 use ironpage_io::time::now;
 use ironpage_layout::TenantId;
@@ -24,14 +24,19 @@ impl Bucket {
         }
         self.upload_keyrings(&tenant).await?;
         self.read_back_due(&tenant, grace).await?;
-        // This comes before a rotation, which would otherwise follow a key file that was replaced by mistake.
+        let (in_use, source) = (tenant.keys.borrow().current_wrapped(), self.source(&tenant)?);
+        let is_outdated = in_use.len() > 1 || in_use.iter().any(|wrapped| wrapped.label != current.label);
         let (checked, edition) = tenant.unwrapped.get().unwrap_or((now(), u64::MAX));
         if edition != current.edition || checked.elapsed() >= UNWRAP_PERIOD {
-            self.check_wrapping(&tenant).await?;
-            tenant.unwrapped.set(Some((now(), current.edition)));
+            // A rotation must not follow a key file that was replaced by mistake, but it saves a tenant whose key Vault has lost.
+            match self.check_wrapping(&tenant).await {
+                Ok(()) => tenant.unwrapped.set(Some((now(), current.edition))),
+                Err(Error { failure: Failure::NoKey(_), .. })
+                    if is_outdated && in_use.iter().all(|it| source.expects(&it.label)) => {}
+                Err(error) => return Err(error),
+            }
         }
-        let in_use = tenant.keys.borrow().current_wrapped();
-        if in_use.len() > 1 || in_use.iter().any(|wrapped| wrapped.label != current.label) {
+        if is_outdated {
             self.make_keyring(&tenant, Occasion::Rotation).await?;
             self.upload_keyrings(&tenant).await?;
         }
@@ -43,6 +48,14 @@ impl Bucket {
         for wrapped in in_use {
             if let Err(failure) = self.source(tenant)?.unwrap(tenant.id, &wrapped).await {
                 tenant.unwrapped.set(None);
+                let or_rotate =
+                    if self.source(tenant)?.expects(&wrapped.label) { ", or run `ironpage encryption rotate`" } else { "" };
+                let failure = match failure {
+                    Failure::NoKey(why) => Failure::NoKey(format!(
+                        "{why}. The data keys are now only in the pageserver's memory: before you stop it, bring that key back{or_rotate}"
+                    )),
+                    other => other,
+                };
                 return Err(self.key_error(tenant, failure));
             }
         }

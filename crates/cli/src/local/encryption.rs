@@ -37,7 +37,7 @@ pub fn run(dir: &Path, command: &Command) -> Result<ExitCode> {
             let file = file.expect("the option or the cluster names it");
             let label = encryption::rotate(&file, save_to.as_deref().map(saving).as_ref())?;
             progress::line(&format!(
-                "{} now wraps with key {label}. The pageservers follow within seconds, and delete the old keyrings after the \
+                "{} now wraps with key {label}. Pageservers follow within seconds of getting this file, and delete the old keyrings after the \
                  bucket's grace period. `ironpage encryption status` shows how far they are",
                 file.display()
             ));

@@ -1,7 +1,7 @@
 //! Gives a cluster its first bucket, changes the settings, or moves the cluster to another bucket.
 
 use super::options::BucketOptions;
-use super::{copy, evicted, run_until};
+use super::{contents, copy, evicted, run_until};
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::processes;
@@ -10,19 +10,23 @@ use ironpage_bucket::owner::{Verdict, verdict};
 use ironpage_bucket::{Bucket, Put};
 use ironpage_endpoint::progress;
 use ironpage_endpoint::sys::Signals;
-use ironpage_io::time::sleep;
+use ironpage_io::time::{sleep, timeout};
 use ironpage_layout::bucket::{Epoch, Name, Owner};
 use ironpage_s3::{KeyFile, Location};
-use std::path::Path;
 use std::time::Duration;
 
 /// How long a store's listing may take to show a new owner.
 const LISTING_LAG_SECONDS_MAX: u32 = 30;
+const KEY_CHECK_PATIENCE: Duration = Duration::from_secs(20);
 
-/// Applies the options of `up`. Sends no request unless the bucket's location is new.
+/// Applies the options of `up`. Sends no request unless the bucket's location or key file is new.
 pub fn apply(cluster: &mut Cluster, options: &BucketOptions, signals: &Signals) -> Result<()> {
     let (old, running) = (cluster.settings.bucket.clone(), processes::first_running(cluster)?);
     let new = wanted(cluster, options)?;
+    let replaces_key = |old: &&BucketSettings| old.encryption_key.is_some() && old.encryption_key != new.encryption_key;
+    if let Some(old) = old.as_ref().filter(replaces_key).filter(|_| running.is_none() && !options.abandon_bucket) {
+        run_until(signals, check_key_opens(Location { key_file: new.encryption_key.clone(), ..old.location(&cluster.dir) }))?;
+    }
     match (old, running) {
         (Some(old), _) if old == new => Ok(()),
         // The processes of an earlier release know nothing of buckets.
@@ -58,7 +62,7 @@ fn wanted(cluster: &Cluster, options: &BucketOptions) -> Result<BucketSettings> 
     }
     let encryption_key = new.key_file.clone();
     if encryption_key != settings.encryption_key {
-        check_key_file(cluster, &new, settings.encryption_key.as_deref())?;
+        check_key_file(cluster, &new)?;
     }
     Ok(BucketSettings {
         outside: if_outside(cluster, new)?,
@@ -68,25 +72,40 @@ fn wanted(cluster: &Cluster, options: &BucketOptions) -> Result<BucketSettings> 
     })
 }
 
-/// Refuses a key file that would be deleted with the cluster or copied with the bucket, or that lacks the key of the file `before`.
-pub fn check_key_file(cluster: &Cluster, location: &Location, before: Option<&Path>) -> Result<()> {
+/// Refuses a key file that would be deleted with the cluster, or copied with the bucket.
+pub fn check_key_file(cluster: &Cluster, location: &Location) -> Result<()> {
     let Some(path) = &location.key_file else { return Ok(()) };
-    let (keys, real) = (KeyFile::read(path)?, path.canonicalize().unwrap_or(path.clone()));
-    if let Some(dir) = [Some(cluster.dir.clone()), location.directory()].into_iter().flatten().find(|dir| real.starts_with(dir)) {
-        return Err(Error::Refused(format!(
+    KeyFile::read(path)?;
+    let real = path.canonicalize().unwrap_or(path.clone());
+    match [Some(cluster.dir.clone()), location.directory()].into_iter().flatten().find(|dir| real.starts_with(dir)) {
+        None => Ok(()),
+        Some(dir) => Err(Error::Refused(format!(
             "the key file must outlive {}, and stay out of its copies: move it elsewhere",
             dir.display()
-        )));
-    }
-    let in_use = before.and_then(|before| KeyFile::read(before).ok()).filter(KeyFile::is_local).map(|before| before.label());
-    match in_use.filter(|label| keys.label() != *label && !keys.old_labels().contains(label)).zip(before) {
-        None => Ok(()),
-        Some((label, before)) => Err(Error::Refused(format!(
-            "{} lacks key {label}, with which the bucket is encrypted: add the KEY lines of {} at its end",
-            path.display(),
-            before.display()
         ))),
     }
+}
+
+/// Refuses a key file that opens none of the bucket's keyrings. A store or a Vault that does not answer is no reason.
+async fn check_key_opens(location: Location) -> Result<()> {
+    let lack = async {
+        let (bucket, mut lack) = (location.open()?, None);
+        for tenant in contents::list(&bucket, Name::PREFIX).await?.into_keys() {
+            contents::of_tenant(&bucket, tenant).await?;
+            match bucket.open_keys(tenant).await {
+                Ok(()) if bucket.encryption_of(tenant).is_some_and(|it| it.wrapping_key.is_some()) => return Ok(None),
+                Ok(()) => {}
+                Err(error) => lack = Some(bucket.lacking_key(tenant).ok_or(error)?),
+            }
+        }
+        Ok::<_, Error>(lack)
+    };
+    match timeout(KEY_CHECK_PATIENCE, lack).await.unwrap_or(Err(Error::Refused("there is no answer".into()))) {
+        Ok(None) => {}
+        Ok(Some(why)) => return Err(Error::Refused(format!("the bucket is encrypted with another key: {why}"))),
+        Err(error) => progress::line(&format!("warning: the key file cannot be tried on the bucket: {error}")),
+    }
+    Ok(())
 }
 
 /// `None` for the default bucket. Refuses other places that would be moved, copied or destroyed with the cluster.

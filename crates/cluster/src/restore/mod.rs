@@ -96,7 +96,7 @@ async fn still_runs(request: &Request) -> Result<bool> {
 async fn create(dir: &Path, request: &Request) -> Result<(Cluster, Plan)> {
     let [from, to] = request.locations()?;
     let mut cluster = up::create(dir, request.port_base, &Owner::of_postgres()?)?;
-    choice::check_key_file(&cluster, &to, None)?;
+    choice::check_key_file(&cluster, &to)?;
     let (outside, source) = (choice::if_outside(&cluster, to.clone())?, Source::open(&from).await?);
     source.check_tenants(request.at).await?;
     let settings = BucketSettings {
@@ -144,7 +144,7 @@ async fn resume(cluster: Cluster, request: &Request) -> Result<(Cluster, Plan)> 
     if settings.encryption_key.is_some() && to.key_file.is_none() {
         return Err(Error::Refused("the restore began with --encryption-key: give that again".into()));
     }
-    choice::check_key_file(&cluster, &to, None)?;
+    choice::check_key_file(&cluster, &to)?;
     let mut cluster = up::moved(cluster, request.port_base)?;
     cluster.settings.cores.apply(request.cores);
     cluster.save_bucket(BucketSettings {

@@ -123,6 +123,10 @@ impl KeySource for Keys {
         })
     }
 
+    fn expects(&self, label: &str) -> bool {
+        label.starts_with(vault::LABEL) && self.loaded.borrow().vault.is_some()
+    }
+
     fn problem(&self) -> Option<String> {
         self.problem.borrow().clone()
     }

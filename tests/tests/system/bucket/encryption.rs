@@ -216,7 +216,8 @@ fn a_deleted_tenant_cannot_be_read_from_old_copies_once_its_wrapping_key_is_reti
     wait_confirmed(&cluster);
     let (old_copy, layer) = (objects_below(&store, &prefix), largest(&store, &prefix));
     cluster.must(&["tenant", "delete", "leaving", "--recursive"]);
-    wait_until("only the last inventory is left", MINUTE, || objects_below(&store, &prefix).len() == 1);
+    wait_settled(&cluster);
+    assert_eq!(objects_below(&store, &prefix).len(), 1);
     cluster.must(&["encryption", "rotate", "--save-to", "-"]);
     wait_settled(&cluster);
     cluster.must(&["encryption", "retire"]);
@@ -333,7 +334,7 @@ fn a_lost_or_replaced_key_file_is_reported_and_changes_no_keyring() {
     cluster.must(&["down"]);
     assert_says(
         &exits(1, starting(&cluster, &["up", "--detach"], &["--encryption-key", &safe.file("other")])).concat(),
-        "lacks key",
+        "encrypted with another key",
     );
     let inside = cluster.dir.join("key").display().to_string();
     assert_says(&cluster.must_fail(1, &["encryption", "rotate", "--save-to", &inside]), "save it elsewhere");

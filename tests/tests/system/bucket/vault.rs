@@ -89,6 +89,14 @@ fn deleting_a_transit_key_erases_its_tenant_and_no_other() {
     exits(0, cluster.command(&["scrub"]));
 
     // The pageserver has its data keys in memory.
+    let delete_key = |id: &str| {
+        vault.run(&format!("write transit/keys/ironpage-{id}/config deletion_allowed=true"));
+        vault.run(&format!("delete transit/keys/ironpage-{id}"));
+    };
+    delete_key(&id_of(&cluster, "main"));
+    assert_says(&exits(1, cluster.command(&["scrub"])).concat(), "or run `ironpage encryption rotate`");
+    cluster.must(&["encryption", "rotate"]);
+    wait_settled(&cluster);
     signal(vault.server.id() as i32, libc::SIGSTOP);
     cluster.sql("insert into t table t");
     wait_confirmed(&cluster);
@@ -96,8 +104,7 @@ fn deleting_a_transit_key_erases_its_tenant_and_no_other() {
     lose(&cluster);
     assert_eq!(objects_with(&store, MARKER), [""; 0]);
 
-    vault.run(&format!("write transit/keys/ironpage-{id}/config deletion_allowed=true"));
-    vault.run(&format!("delete transit/keys/ironpage-{id}"));
+    delete_key(&id);
     let said = exits(1, starting(&cluster, &["restore"], &safe.options(&store, "key"))).concat();
     [&format!("tenant '{id}' is not recovered"), "key not found"].iter().for_each(|text| assert_says(&said, text));
     assert_eq!(cluster.sql("select count(*) from t"), "2");
