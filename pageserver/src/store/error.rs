@@ -50,6 +50,15 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Whether a file's bytes are wrong or unreadable. A file of a later release is not damaged.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            StoreError::Layer { source, .. } => !matches!(source, LayerError::BadVersion { .. }),
+            StoreError::Io(error) => error.is_damage(),
+            _ => false,
+        }
+    }
+
     /// Whether the same read may succeed later. It may if the kernel or the bucket refused the read, or once an object is put
     /// back, but not if the file is damaged or cut short.
     pub fn may_pass(&self) -> bool {

@@ -39,7 +39,9 @@ impl IngestStop {
     pub fn may_pass(&self) -> bool {
         match self {
             IngestStop::Copy(error) => error.may_pass(),
-            IngestStop::Store(error) | IngestStop::Head(HeadError::Store(error)) => error.may_pass(),
+            IngestStop::Store(error) => error.may_pass(),
+            // The scrub repairs the file once a good copy is back.
+            IngestStop::Head(HeadError::Store(error)) => error.may_pass() || error.is_damage(),
             _ => false,
         }
     }
@@ -77,7 +79,7 @@ pub enum WaitError {
         wanted: Lsn,
         last: Lsn,
         waited_ms: u64,
-        /// Why the store cannot be flushed at present. Ingest may be waiting for that.
+        /// Why ingest waits, or why the store cannot be flushed, which it may be waiting for.
         delay: Option<String>,
     },
 }

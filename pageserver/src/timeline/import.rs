@@ -1,7 +1,7 @@
 //! Creates a timeline from the items of a base backup.
 
 use super::registry::{new_dir, remove_dir};
-use super::{Above, Timeline, TimelineError, Timelines};
+use super::{Above, OnDamage, Timeline, TimelineError, Timelines};
 use crate::ingest::Head;
 use crate::store::{Store, StoreError, TimelineRecord};
 use ironpage_daemon::info;
@@ -84,7 +84,8 @@ impl Import {
             self.store.share_limits(&self.timelines.shared().limits);
         }
         self.flush().await?;
-        let timeline = Timeline::open(self.store.clone(), self.timelines.worker().clone(), Above::default()).await?;
+        let worker = self.timelines.worker().clone();
+        let timeline = Timeline::open(self.store.clone(), worker, Above::default(), OnDamage::Fail).await?;
         info!("timeline {} ({}) is imported at {}", self.name.1, timeline.record().name, timeline.store().last_record_lsn());
         self.timelines.add(timeline.clone());
         self.timelines.release(self.name);

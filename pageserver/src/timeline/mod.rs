@@ -73,7 +73,7 @@ pub struct Timeline {
     term: Cell<Term>,
     stopped: RefCell<Option<Stopped>>,
     /// Why ingest waits before the next record, and since when.
-    waits: RefCell<Option<(Instant, Stopped)>>,
+    waits: RefCell<Option<(Instant, IngestStop)>>,
     deleted: Cell<bool>,
     /// Set together with `deleted` if the timeline only leaves this pageserver.
     detached: Cell<bool>,
@@ -116,6 +116,15 @@ struct Above {
     base: Option<Rc<Timeline>>,
 }
 
+/// What happens if a timeline's head is in a layer that has no good copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnDamage {
+    /// For a timeline that is being imported or recovered.
+    Fail,
+    /// It is opened without its head, so that other timelines are served and the scrub can report and repair the file.
+    Open,
+}
+
 impl Above {
     fn of_new_branch(ancestor: &Rc<Timeline>) -> Above {
         Above { parent: Some(ancestor.clone()), base: Some(ancestor.clone()) }
@@ -125,16 +134,24 @@ impl Above {
 impl Timeline {
     /// Opens a timeline whose store is complete up to its last record. The head of a timeline without a base is loaded at once,
     /// and that of a branch when it is needed. A deleted timeline that is only the base of others has no head any more.
-    async fn open(store: Store, worker: Worker, above: Above) -> Result<Rc<Timeline>, TimelineError> {
+    async fn open(store: Store, worker: Worker, above: Above, on_damage: OnDamage) -> Result<Rc<Timeline>, TimelineError> {
         let retained = store.retained();
-        let (head, control) = match (&above.base, retained.pins.last()) {
-            (Some(_), _) => (None, None),
+        let read = match (&above.base, retained.pins.last()) {
+            (Some(_), _) => Ok((None, None)),
             // The start must not wait for the bucket.
-            _ if store.may_need_bucket() => (None, None),
-            (None, Some(pin)) if retained.cutoff == Lsn::MAX => (None, Some(read_control(&store, *pin).await?)),
-            (None, _) => (Some(read_head(&store, store.last_record_lsn(), store.prev_record_lsn()).await?), None),
+            _ if store.may_need_bucket() => Ok((None, None)),
+            (None, Some(pin)) if retained.cutoff == Lsn::MAX => read_control(&store, *pin).await.map(|it| (None, Some(it))),
+            (None, _) => read_head(&store, store.last_record_lsn(), store.prev_record_lsn()).await.map(|it| (Some(it), None)),
         };
-        Ok(Timeline::start(store, worker, above, (head, control))?)
+        let loaded = match read {
+            Err(HeadError::Store(error)) if on_damage == OnDamage::Open && error.is_damage() => {
+                let id = store.timeline().timeline;
+                ironpage_daemon::error!("timeline {id}: no endpoint can start on it until this file is repaired: {error}");
+                (None, None)
+            }
+            read => read?,
+        };
+        Ok(Timeline::start(store, worker, above, loaded)?)
     }
 
     /// Without a head and a base, a pg_control from any of its LSNs saves the timeline a later read.
@@ -379,7 +396,7 @@ impl Timeline {
                 wanted: lsn,
                 last: self.store.last_record_lsn(),
                 waited_ms: wait_max.as_millis() as u64,
-                delay: self.store.delay().map(|error| error.to_string()),
+                delay: self.delay(),
             })
         })
     }

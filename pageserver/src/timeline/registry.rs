@@ -1,6 +1,6 @@
 //! All timelines of a pageserver, and the directories they live in: `DIR/<tenant>/<timeline>/`.
 
-use super::{Above, Import, Timeline, TimelineError};
+use super::{Above, Import, OnDamage, Timeline, TimelineError};
 use crate::layers::LayerCaches;
 use crate::store::{Ancestor, MANIFEST_NAME, SharedLimits, Store, StoreConfig, StoreError, TimelineRecord};
 use crate::worker::Worker;
@@ -123,7 +123,7 @@ impl Timelines {
             warn!("{}: it was being made or deleted when the process ended; removing it", dir.display());
             remove_dir(&dir).await?;
         }
-        self.open_stores(stores).await
+        self.open_stores(stores, if let Known::These { .. } = known { OnDamage::Open } else { OnDamage::Fail }).await
     }
 
     async fn open_complete_store(&self, dir: &Path) -> Result<Store, StoreError> {
@@ -145,7 +145,11 @@ impl Timelines {
     }
 
     /// Opens the timelines of a tenant's stores, ancestors first.
-    async fn open_stores(&self, mut stores: BTreeMap<TimelineId, Store>) -> Result<Vec<Rc<Timeline>>, TimelineError> {
+    async fn open_stores(
+        &self,
+        mut stores: BTreeMap<TimelineId, Store>,
+        on_damage: OnDamage,
+    ) -> Result<Vec<Rc<Timeline>>, TimelineError> {
         let opened = RefCell::new(BTreeMap::<TimelineId, Rc<Timeline>>::new());
         while !stores.is_empty() {
             let open = |ancestor: Option<Ancestor>| opened.borrow().get(&ancestor?.timeline).cloned();
@@ -166,7 +170,7 @@ impl Timelines {
                 if let Some(base) = &above.base {
                     store.set_base(base.store().clone())?;
                 }
-                let timeline = Timeline::open(store, self.shared.worker.clone(), above).await?;
+                let timeline = Timeline::open(store, self.shared.worker.clone(), above, on_damage).await?;
                 info!("timeline {id} ({}) is open at {}", timeline.record().name, timeline.store().last_record_lsn());
                 opened.borrow_mut().insert(id, timeline);
             }

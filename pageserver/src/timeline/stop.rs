@@ -30,7 +30,7 @@ impl Timeline {
     /// Records that ingest waits because of `why`, and tries again. [`Timeline::goes_on`] ends this.
     pub fn waits(&self, why: &IngestStop) {
         let since = self.waits.borrow().as_ref().map_or_else(now, |waits| waits.0);
-        *self.waits.borrow_mut() = Some((since, self.hindered("waits", why)));
+        *self.waits.borrow_mut() = Some((since, why.clone()));
     }
 
     /// Records that ingest does not wait any more.
@@ -44,14 +44,21 @@ impl Timeline {
 
     /// Why ingest does not continue, for good or for now. `None` while it runs.
     pub fn hindrance(&self) -> Option<Stopped> {
-        self.stopped().or_else(|| self.waits.borrow().as_ref().map(|waits| waits.1.clone()))
+        self.stopped().or_else(|| self.waits.borrow().as_ref().map(|(_, why)| self.hindered("waits", why)))
+    }
+
+    /// What a request that has waited in vain for WAL is told, if more is known than that the WAL is late.
+    pub(super) fn delay(&self) -> Option<String> {
+        let of = |timeline: &Timeline| timeline.waits.borrow().as_ref().map(|(_, why)| why.to_string());
+        self.store.delay().map(|error| error.to_string()).or_else(|| of(self)).or_else(|| self.bases().find_map(|base| of(&base)))
     }
 
     /// Why endpoints should not commit any more: ingest cannot take a record that was committed. A full or failing disk is no
     /// such reason, because ingest catches up once that is repaired, and until then the safekeepers have the WAL.
     pub fn unreadable(&self) -> Option<String> {
         let waits = self.waits.borrow();
-        let lasting = waits.as_ref().filter(|(since, _)| since.elapsed() > PASSING_MAX).map(|waits| waits.1.clone());
+        let lasting =
+            waits.as_ref().filter(|(since, _)| since.elapsed() > PASSING_MAX).map(|(_, why)| self.hindered("waits", why));
         self.stopped().or(lasting).filter(|stopped| stopped.code != ErrorCode::Storage).map(|stopped| stopped.why)
     }
 }

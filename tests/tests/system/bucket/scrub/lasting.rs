@@ -59,6 +59,41 @@ fn status_says_that_a_lost_layer_holds_up_uploads_and_trimming() {
 }
 
 #[test]
+fn a_branch_whose_layers_have_no_good_copy_does_not_keep_the_pageserver_from_starting() {
+    let store = Server::start();
+    let cluster = up_on(&store, "scrub-start", Duration::ZERO);
+    cluster.must(&["tenant", "create", "other"]);
+    cluster.must(&["endpoint", "start", "other", "--tenant", "other", "--branch", "main"]);
+    cluster.sql_on("other", "create table acked as select 1");
+    cluster.must(&["endpoint", "stop", "other"]);
+    let (expected, main) = (load(&cluster, 10), cluster.branch("main").id);
+    wait_confirmed(&cluster);
+    cluster.must(&["down"]);
+    let damage = |(file, key): (PathBuf, String)| {
+        let good = store.get(&key).unwrap();
+        let bad: Vec<u8> = good.iter().enumerate().map(|(at, byte)| if at < 4096 { *byte } else { !byte }).collect();
+        fs::write(&file, &bad).unwrap();
+        store.put(&key, bad);
+        (key, good)
+    };
+    let objects: Vec<_> = layers(&cluster, &store).into_iter().filter(|(_, key)| !key.contains(&*main)).map(damage).collect();
+
+    cluster.start();
+    assert_eq!(cluster.sql(ALL_ROWS), expected);
+    assert_says(&cluster.must_fail(1, &["endpoint", "start", "other"]), ".layer");
+    cluster.must_fail(1, &["status", "--check"]);
+    let said = scrub(&cluster, 1);
+    for (key, good) in objects {
+        assert_says(&said, &key);
+        store.put(&key, good);
+    }
+    scrub(&cluster, 0);
+    cluster.must(&["endpoint", "start", "other"]);
+    assert_eq!(cluster.sql_on("other", "table acked"), "1");
+    wait_until("no problem is left", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
+}
+
+#[test]
 fn a_file_is_not_evicted_while_its_object_waits_for_a_repair() {
     let store = Server::start();
     let cluster = up_on(&store, "scrub-evicted", Duration::ZERO);
