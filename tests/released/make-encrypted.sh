@@ -27,9 +27,10 @@ ironpage encryption retire
 ironpage psql -- -qc "delete from t where g > 600"
 ironpage down
 
-# The pageserver's layers are left out, because encrypted objects do not compress and have the same data.
+# Encrypted objects do not compress, so only the smallest layer keeps its object. The pageserver uploads the others again.
+find "$scratch/cluster/bucket" -name '*.layer.enc' -printf '%s %p\n' | sort -n | tail -n +2 | cut -d ' ' -f 2- | xargs -d '\n' rm
 mv "$scratch/key" "$scratch/cluster/key"
-tar -C "$scratch" --sparse --sort=name --exclude=cluster/{endpoints,logs,template,servers,'pageserver-1/*'} -cf - cluster |
+tar -C "$scratch" --sparse --sort=name --exclude=cluster/{endpoints,logs,template,servers,pageserver-1/redo-worker} -cf - cluster |
     zstd -19 --long=27 -q -f -o "$out.tar.zst"
 echo "$("$program" --version), commit $(git rev-parse --short "${3:-HEAD}")" >"$out.commit"
 ls -l "$out".*
