@@ -216,11 +216,13 @@ mod tests {
     fn a_missing_empty_or_cut_file_for_other_machines_is_named_with_the_fix() {
         let dir = tempfile::tempdir().unwrap();
         let (certificate, key) = Ca::generate(validity(SystemTime::now(), 1)).unwrap();
+        let key_file = ironpage_s3::KeyFile::generate().secret_text();
         for (setting, name) in SHARED_FILES {
             let (path, (good, other)) = (
                 dir.path().join(name),
                 match setting {
                     "s3_credentials" => ("access_key=id\nsecret_key=secret", &*key),
+                    "encryption_key" => (&*key_file, &*key),
                     "etcd_key" => (&*key, &*certificate),
                     _ => (&*certificate, &*key),
                 },
