@@ -19,6 +19,9 @@ pub struct ServerSettings {
     /// For how long a deleted project, or a deleted branch that has been protected, can be undeleted.
     #[serde(default)]
     pub undelete_seconds: u32,
+    /// One for each secret key that stored secrets need, and that the server lacks.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// Fields that are left out keep their values.

@@ -55,7 +55,9 @@ pub fn only<T>(mut found: Vec<T>, what: &str, named: &str, id: impl Fn(&T) -> (&
         let each = each.collect::<Vec<_>>().join(", ");
         return Err(Error::conflict(format!("more than one deleted {what} is named {name}. Use an id: {each}")));
     }
-    found.pop().ok_or_else(|| Error::not_found(format!("there is no deleted {what} {name}: it was purged, or never deleted")))
+    let or_unprotected = if what == "branch" { ", or was never protected, and so was not kept" } else { "" };
+    let why = format!("it is not deleted, its deletion has not ended, or it was purged{or_unprotected}");
+    found.pop().ok_or_else(|| Error::not_found(format!("there is no deleted {what} {name}: {why}")))
 }
 
 impl Session {

@@ -13,6 +13,7 @@ mod app;
 mod backups;
 mod check;
 mod console;
+mod deadlines;
 mod definitions;
 mod deleted;
 mod error;

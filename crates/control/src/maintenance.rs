@@ -5,7 +5,7 @@ use crate::app::App;
 use crate::error::{Error, Result, found};
 use crate::operation::{Plan, worker};
 use crate::store::{Session, rows, schema};
-use crate::{backups, check, definitions, deleted, fault, imports, plain_text, storage, usage};
+use crate::{backups, check, deadlines, definitions, deleted, fault, imports, plain_text, storage, usage};
 use ironpage_control_api::{BranchState, OperationKind};
 use ironpage_telemetry::log::{self, Level};
 use ironpage_telemetry::notice::{self, Notice};
@@ -40,9 +40,7 @@ pub async fn run(app: &Arc<App>) -> Infallible {
                     error = watch(&lock) => error,
                     never = worker::dispatch(app) => match never {},
                     never = imports::keep_completing(app) => match never {},
-                    never = backups::adopt_all(app) => match never {},
-                    never = expire(app) => match never {},
-                    never = deleted::keep_purging(app) => match never {},
+                    never = follow_deadlines(app) => match never {},
                     never = keep_reconciled(app, is_reconciled) => match never {},
                     never = fault::of_usage(usage::keep_collecting(app)) => match never {},
                     never = tidy(app) => match never {},
@@ -77,6 +75,16 @@ async fn watch(lock: &Session) -> Error {
         if let Err(error) = lock.script("SELECT").await {
             return error;
         }
+    }
+}
+
+/// A backup gets the deadlines of its branch.
+async fn follow_deadlines(app: &App) -> Infallible {
+    deadlines::wait_until_valid(app).await;
+    tokio::select! {
+        never = backups::adopt_all(app) => never,
+        never = expire(app) => never,
+        never = deleted::keep_purging(app) => never,
     }
 }
 

@@ -13,6 +13,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 const PREFIX: &str = "sealed-1:";
@@ -64,12 +65,26 @@ impl Keys {
         Ok(Sealed(format!("{PREFIX}{}:{}", key.id(), STANDARD.encode([&nonce[..], &bytes].concat()))))
     }
 
-    pub fn open(&self, sealed: &Sealed, purpose: Purpose<'_>) -> std::result::Result<String, Unreadable> {
+    /// A message for each key that some of these secrets need, and that is missing.
+    pub fn lacking(&self, secrets: impl Iterator<Item = Sealed>) -> Vec<String> {
+        let new = self.0.keys.first().map(|key| format!(". New secrets use {}{SUFFIX}: back that up too", key.id()));
+        let reset = format!("reset the passwords and the client secret{}", new.unwrap_or_default());
+        let missing = secrets.filter_map(|sealed| self.key_of(&sealed).err().filter(|why| *why != Unreadable::Damaged));
+        BTreeSet::from_iter(missing.map(|why| why.message("some stored secrets", &reset))).into_iter().collect()
+    }
+
+    /// With the rest of the sealed text.
+    fn key_of<'a>(&self, sealed: &'a Sealed) -> std::result::Result<(&SecretKey, &'a str), Unreadable> {
         let (id, text) = sealed.0.strip_prefix(PREFIX).and_then(|rest| rest.split_once(':')).ok_or(Unreadable::Damaged)?;
         let Some(key) = self.0.keys.iter().find(|key| key.id() == id) else {
             let dir = self.0.origin.clone().unwrap_or_else(|| format!("authority/{DIR}"));
             return Err(Unreadable::NoKey { file: format!("{id}{SUFFIX}"), dir });
         };
+        Ok((key, text))
+    }
+
+    pub fn open(&self, sealed: &Sealed, purpose: Purpose<'_>) -> std::result::Result<String, Unreadable> {
+        let (key, text) = self.key_of(sealed)?;
         let decrypt = || {
             let mut bytes = STANDARD.decode(text).ok()?;
             let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;

@@ -119,9 +119,9 @@ pub fn parse_duration(text: &str) -> Result<u32, String> {
         return Err("M could mean minutes or months: write m for minutes, or 30d for a month".into());
     }
     match parse_span(text)?.and_then(|span| span.total((Unit::Second, SpanRelativeTo::days_are_24_hours())).ok()) {
-        Some(seconds) if seconds > f64::from(u32::MAX) => Err(format!("the longest retention period is {}d", u32::MAX / 86_400)),
+        Some(seconds) if seconds > f64::from(u32::MAX) => Err(format!("the longest period is {}d", u32::MAX / 86_400)),
         Some(seconds) if seconds >= 0.0 && seconds.fract() == 0.0 => Ok(seconds as u32),
-        _ => Err("give weeks, days, hours, minutes or whole seconds, like 2w, 7d, 12h, 1m or 30s, or 0 for no history".into()),
+        _ => Err("give weeks, days, hours, minutes or whole seconds, like 2w, 7d, 12h, 1m or 30s, or 0 for none".into()),
     }
 }
 

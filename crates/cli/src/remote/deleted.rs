@@ -17,8 +17,12 @@ const PROJECTS: &str = "/v1/deleted-projects";
 const BRANCHES: &str = "deleted-branches";
 const SERVER_SETTINGS: &str = "/v1/settings";
 
+pub fn projects(target: &Target) -> std::result::Result<Vec<DeletedProject>, ironpage_control_client::Error> {
+    target.client.list(PROJECTS, "projects")
+}
+
 pub fn list_projects(target: &Target, format: Format) -> Result<()> {
-    let all: Vec<DeletedProject> = target.client.list(PROJECTS, "projects")?;
+    let all = projects(target)?;
     let row = |it: &DeletedProject| {
         let [deleted, purged] = [&it.deleted_at, &it.purge_at].map(|time| local_time(Some(time)));
         [it.name.clone(), it.id.clone(), deleted, purged, it.organisation.clone()]

@@ -8,7 +8,7 @@ use crate::error::{Error, Result, unless};
 use crate::output::text::{local_time, quoted, table, with_fields, word, yes_no};
 use crate::output::{self, Format};
 use ironpage_cluster::time;
-use ironpage_control_api::{Code, NewProject, Project, ProjectChange, ProjectChanged, ProjectCreated, ProjectState};
+use ironpage_control_api::{Code, Me, NewProject, Project, ProjectChange, ProjectChanged, ProjectCreated, ProjectState};
 use ironpage_control_client::login::variable;
 use ironpage_control_client::with_query;
 use ironpage_endpoint::escape::printable;
@@ -28,11 +28,16 @@ pub fn run(target: &Target, subcommand: &Command) -> Result<()> {
         Command::Grant { email, role, json } => project_members::set(&target.scope(None)?, email, Some(*role), Format::of(*json)),
         Command::Revoke { email, json } => project_members::set(&target.scope(None)?, email, None, Format::of(*json)),
         Command::Undelete { name, new_name, json } => {
+            refuse_other_organisation(target, name)?;
             deleted::undelete_project(target, name, new_name.clone(), Format::of(*json))
         }
-        Command::Purge { name, json } => deleted::purge_project(target, name, Format::of(*json)),
+        Command::Purge { name, json } => {
+            refuse_other_organisation(target, name)?;
+            deleted::purge_project(target, name, Format::of(*json))
+        }
         Command::UndeletePeriod { period, json } => deleted::period(target, *period, Format::of(*json)),
         Command::Delete { name, recursive, purge, json } => {
+            refuse_other_organisation(target, name)?;
             if *purge && unless(Code::NotFound, target.scope(Some(name)))?.is_none() {
                 return deleted::purge_project(target, name, Format::of(*json));
             }
@@ -57,6 +62,28 @@ pub fn run(target: &Target, subcommand: &Command) -> Result<()> {
             })
         }
     }
+}
+
+/// The server looks for a name in the caller's own organisations. An administrator who has set IRONPAGE_ORGANISATION means another.
+fn refuse_other_organisation(target: &Target, name: &str) -> Result<()> {
+    if variable("IRONPAGE_ORGANISATION").is_none() {
+        return Ok(());
+    }
+    let (meant, me) = (target.organisation(None)?, target.client.get::<Me>("/v1/me")?);
+    let is_elsewhere = |organisation_id: &str| {
+        organisation_id != meant.id && me.memberships.iter().any(|membership| membership.organisation_id == organisation_id)
+    };
+    let kept = unless(Code::NotFound, deleted::projects(target))?.unwrap_or_default();
+    let live = target.projects()?.into_iter().map(|it| (it.name, it.organisation_id, it.organisation));
+    let mut all = live.chain(kept.into_iter().map(|it| (it.name, it.organisation_id, it.organisation)));
+    all.find(|(other, organisation_id, _)| other == name && is_elsewhere(organisation_id)).map_or(Ok(()), |(.., organisation)| {
+        Err(Error::Refused(format!(
+            "IRONPAGE_ORGANISATION names {}, but {} may mean a project of {}: give its id from `ironpage project list [--deleted]`",
+            quoted(&meant.name),
+            quoted(name),
+            quoted(&organisation)
+        )))
+    })
 }
 
 fn create(target: &Target, request: &Create) -> Result<()> {

@@ -114,7 +114,8 @@ fn storage_problems(scope: &Scope<'_>, branches: &[Branch]) -> Result<Vec<String
             problems.push(message);
             break;
         }
-        let way_out = "If a recovery has lost it, `ironpage status --dir DIR` on the server says why";
+        let way_out = "If a recovery has lost it, `ironpage status --dir DIR` on the server says why. If it was purged before \
+            a restore to an earlier time, delete it with --purge";
         problems.push(format!("the storage does not have {}: {message}. {way_out}", scope.in_words(branch)));
     }
     Ok(problems)

@@ -72,4 +72,7 @@ pub trait ControlClient {
 
     /// The names of all projects, by id.
     fn project_names(&self, login: &LocalLogin, patience: Duration) -> Result<BTreeMap<String, String>>;
+
+    /// What its settings warn of.
+    fn warnings(&self, login: &LocalLogin, patience: Duration) -> Result<Vec<String>>;
 }

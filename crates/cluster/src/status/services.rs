@@ -5,12 +5,13 @@ use super::problems::Problem;
 use crate::cluster::Cluster;
 use crate::control::agent;
 use crate::control::health::{self, ControlClient};
+use crate::daemons::ANSWER_TIMEOUT;
 use crate::error::Result;
 use crate::{managed, processes};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::storage::daemons;
-use ironpage_agent::machine::{hosted, secret_keys};
+use ironpage_agent::machine::{hosted, secret_keys, service_files};
 use ironpage_agent_wire::machines::MachineReport;
 use ironpage_agent_wire::service::SOCKET;
 use ironpage_agent_wire::{Report, State};
@@ -26,7 +27,7 @@ pub fn collect(
     machines: &mut Vec<MachineReport>,
 ) -> Result<Vec<String>> {
     let machine = cluster.machine();
-    let (mut notes, mut has_agent) = (Vec::new(), false);
+    let (mut notes, mut warnings, mut has_agent) = (Vec::new(), Vec::new(), false);
     let way_out = "`ironpage restart` refuses until then";
     problems.extend(daemons::check_key(&machine).err().map(|error| Problem::new("daemons' key", error.to_string(), way_out)));
     for service in Service::all(&machine) {
@@ -73,6 +74,8 @@ pub fn collect(
         if service == Service::Control {
             let faults = secret_keys::faults(&machine).into_iter();
             problems.extend(faults.map(|(what, way_out)| Problem::new("secret key", what, way_out)));
+            let login = service_files::local_login(&machine).ok().flatten().filter(|_| state == "running");
+            warnings = login.and_then(|login| client.warnings(&login, ANSWER_TIMEOUT).ok()).unwrap_or_default();
         }
         let listen = service.listen(&machine);
         processes.push(ProcessStatus {
@@ -93,7 +96,7 @@ pub fn collect(
             remark: String::new(),
         });
     }
-    Ok(notes)
+    Ok([notes, warnings].concat())
 }
 
 /// Adds the problems of the other machines, and of the endpoints there. Returns notes.

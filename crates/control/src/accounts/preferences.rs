@@ -50,6 +50,8 @@ pub struct Preferences {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_extensions: Option<Vec<String>>,
     pub undelete_seconds: Option<u32>,
+    /// The timeline on which the tables were last used: see `deadlines.rs`. The copy in memory may lack it.
+    pub timeline: Option<String>,
 }
 
 impl Preferences {

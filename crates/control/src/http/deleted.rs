@@ -156,7 +156,10 @@ fn unfinished(name: &str) -> Error {
 async fn check_stored(call: &Call, branch: &rows::Branch) -> Result<()> {
     match storage::has_branch(&call.app, branch).await? {
         true => Ok(()),
-        false => Err(Error::conflict(format!("the storage no longer has the data of branch {}", quoted(&branch.name)))),
+        false => Err(Error::conflict(format!(
+            "the storage no longer has the data of branch {}. It may have been purged after the time to which the cluster was restored",
+            quoted(&branch.name)
+        ))),
     }
 }
 

@@ -6,7 +6,7 @@ use crate::accounts::provider;
 use crate::app::App;
 use crate::definitions;
 use crate::error::{Error, Result, quoted};
-use crate::sealing::Keys;
+use crate::sealing::{Keys, Sealed};
 use crate::store::Session;
 use axum::Json;
 use ironpage_control_api::*;
@@ -22,7 +22,7 @@ const EXTENSIONS_MAX: usize = 500;
     responses((status = 200, description = "The settings.", body = ServerSettings)))]
 pub async fn get_settings(call: Call) -> Result<Json<ServerSettings>> {
     call.app.check_ready()?;
-    Ok(Json(shown(&call.app)))
+    Ok(Json(shown(&call.app).await))
 }
 
 /// Change the server's settings
@@ -64,6 +64,7 @@ pub async fn update_settings(call: Call) -> Result<Json<ServerSettings>> {
             sealed_client_secret,
             allowed_extensions,
             undelete_seconds,
+            timeline: old.timeline,
         };
         new.seal_client_secret(&Keys::read(&call.app.dir))?;
         if is_list_edited {
@@ -79,7 +80,7 @@ pub async fn update_settings(call: Call) -> Result<Json<ServerSettings>> {
                 |error| Error::unavailable(format!("the settings are saved, but reach some endpoints only later: {error}"));
             definitions::reconcile(&call.app).await.map_err(late)?;
         }
-        Ok(Json(shown(&call.app)))
+        Ok(Json(shown(&call.app).await))
     });
     task.await?
 }
@@ -130,9 +131,15 @@ async fn complete(db: &Session, mut new: Provider, before: &Preferences) -> Resu
     Ok(new)
 }
 
-fn shown(app: &App) -> ServerSettings {
+async fn shown(app: &App) -> ServerSettings {
     let preferences = app.preferences.borrow().clone();
+    // A sealed value begins with its key's id. Earlier passwords of a role only matter after a restore.
+    let query = "SELECT min(sealed) FROM (SELECT DISTINCT ON (branch_id, role) sealed_password AS sealed FROM passwords \
+        ORDER BY branch_id, role, set_at DESC) newest WHERE sealed IS NOT NULL GROUP BY split_part(sealed, ':', 2)";
+    let samples: Vec<String> = async { app.db().await?.column(query, &[]).await }.await.unwrap_or_default();
+    let samples = samples.into_iter().map(Sealed).chain(preferences.sealed_client_secret.clone());
     ServerSettings {
+        warnings: Keys::read(&app.dir).lacking(samples),
         url: app.url(),
         redirect_uri: app.redirect_uri(),
         requests_per_minute: preferences.requests_per_minute(),

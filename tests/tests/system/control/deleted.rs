@@ -241,3 +241,38 @@ fn a_restore_keeps_what_is_deleted_and_a_restore_to_an_earlier_time_undoes_the_d
     assert_eq!(earlier.sql(&child.uri, "table t"), "early");
     assert_consistent(&earlier, &shop);
 }
+
+#[test]
+fn a_restore_to_before_an_undelete_does_not_purge_what_is_in_use() {
+    let first = Platform::up("undelete-called-off", &[]);
+    let [shop, blog] = ["shop", "blog"].map(|name| first.project(name));
+    let preview = first.branch(&blog, &json!({ "name": "preview" }));
+    [&shop, &preview].into_iter().for_each(|it| drop(first.sql(&it.uri, "create table t as select 'kept'")));
+    let clock = || first.sql(&blog.uri, "select to_json(clock_timestamp()) #>> '{}'");
+    clock();
+    first.cluster.must(&["project", "undelete-period", "15s"]);
+    first.must("DELETE", &shop.path, &NONE);
+    let expiry = first.must("PATCH", &preview.branch_path, &json!({ "ttl_seconds": 16 }));
+    let time = clock();
+    first.cluster.must(&["project", "undelete", "shop"]);
+    first.must("PATCH", &preview.branch_path, &json!({ "expires_at": null }));
+    let has_passed = format!("select now() > '{}'", text(&expiry["branch"]["expires_at"]));
+    wait_until("both deadlines have passed", MINUTE, || first.sql(&blog.uri, &has_passed) == "t");
+    wait_uploaded(&first.cluster);
+    first.cluster.must(&["down"]);
+
+    let cluster = Cluster::prepare("undelete-back");
+    let [from, to] = [&first.cluster, &cluster].map(|it| it.dir.join("bucket").display().to_string());
+    restore(&cluster, &["--bucket", &from, "--to", &to, "--tls"], &["--at", &time]);
+    let earlier = Platform::on(cluster, &[]);
+    wait_until("the project is listed", MINUTE, || !items(&earlier.get("/v1/deleted-projects")["projects"]).is_empty());
+    earlier.cluster.must(&["project", "undelete", "shop"]);
+    let [old, new] = [&first, &earlier].map(|it| format!(":{}/", it.proxy_port()));
+    assert_eq!([&shop, &preview].map(|it| earlier.sql(&it.uri.replace(&old, &new), "table t")), ["kept"; 2]);
+
+    // Only the first start after the restore postpones anything.
+    let soon = earlier.must("PATCH", &preview.branch_path, &json!({ "ttl_seconds": 10 }));
+    earlier.cluster.kill(&earlier.cluster.process("control", "control"));
+    earlier.start();
+    wait_until(&format!("it expires: {soon}"), MINUTE, || !is_branch_stored(&earlier, &preview));
+}

@@ -91,6 +91,7 @@ fn no_secret_is_in_the_tables_or_the_bucket_and_a_restore_needs_the_key_only_to_
     assert!(connection("main")["password"].is_null());
     let said = String::from_utf8(second.cluster.ironpage(&["connstr", "--project", "shop"]).stderr).unwrap();
     [&advice, "role reset-password"].iter().for_each(|words| assert_says(&said, words));
+    [&advice, "back that up too"].iter().for_each(|words| assert_says(&second.cluster.must(&["status"]), words));
     let administrator = second.caller(&second.key);
     administrator.is_refused("POST", &format!("{}/sql", shop.branch_path), json!({ "sql": "select" }), (422, &advice));
     second.caller("").is_refused("POST", "/v1/sign-in/attempt", Value::Null, (409, &advice));
@@ -105,6 +106,7 @@ fn no_secret_is_in_the_tables_or_the_bucket_and_a_restore_needs_the_key_only_to_
     wait_until("the old key is in use", MINUTE, || connection("main")["password"] == password_in(&shop.uri));
     assert_eq!(connection("same")["password"], password_in(&shop.uri));
     assert_eq!(connection("dev")["password"], reset["password"]);
+    assert!(!second.cluster.must(&["status"]).contains(&advice));
     sign_on(&second, &provider);
 }
 

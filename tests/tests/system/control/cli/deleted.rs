@@ -47,3 +47,19 @@ fn a_deletion_says_how_to_undo_it_and_a_purge_cannot_be_undone() {
     assert_eq!(user.json(&["project", "list", "--deleted"]), json!([]));
     user.is_refused(&["project", "undelete-period", "0"], "only an administrator");
 }
+
+#[test]
+fn a_name_does_not_delete_or_purge_a_project_of_another_organisation_than_the_variable_names() {
+    let platform = Platform::shared();
+    platform.organisation("meant");
+    let run = |arguments: &[&str]| platform.cluster.command(arguments).env("IRONPAGE_ORGANISATION", "meant").output().unwrap();
+    let is_refused = |arguments: &[&str]| {
+        let output = run(arguments);
+        assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("give its id"), "{output:?}");
+    };
+    let project = platform.project("namesake");
+    is_refused(&["project", "delete", "namesake", "--recursive", "--purge"]);
+    platform.cluster.must(&["project", "delete", "namesake", "--recursive"]);
+    is_refused(&["project", "purge", "namesake"]);
+    assert!(run(&["project", "purge", project.path.rsplit('/').next().unwrap()]).status.success());
+}
