@@ -195,7 +195,7 @@ impl Archive {
         needed
     }
 
-    /// The needed segments without any object, although a later one has some. For a timeline that has no uploads any more.
+    /// The needed segments without any object, although a later one has some. They may still wait for their upload.
     pub fn gaps(&self) -> impl Iterator<Item = WalPiece> {
         let last = self.objects.keys().next_back().map_or(Lsn::INVALID, |piece| piece.begin.segment_start());
         let before = self.open_segments().take_while(move |segment| *segment < last);

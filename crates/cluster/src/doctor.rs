@@ -140,7 +140,9 @@ fn encryption(dir: &Path) -> Vec<Finding> {
         places.push(cluster.settings.compute_dir.clone());
         places.extend(daemons::all(cluster).into_iter().filter(|daemon| !daemon.is_elsewhere()).map(|daemon| daemon.dir));
     }
-    let mut is_wanted = bucket.as_ref().is_some_and(|bucket| bucket.key_file.is_some());
+    let key_file = bucket.as_ref().and_then(|bucket| bucket.key_file.as_deref());
+    let unreadable = key_file.and_then(|path| ironpage_s3::KeyFile::read(path).err());
+    let mut is_wanted = key_file.is_some();
     if let Ok(member) = Member::open(dir) {
         let (machine, mut configs) = (member.machine(), Vec::new());
         let own = machine.places();
@@ -172,7 +174,8 @@ fn encryption(dir: &Path) -> Vec<Finding> {
             Disk::Unknown => Finding { level, what, text: format!("not known for {places}, where no block device can be asked") },
         }
     };
-    disks.into_iter().map(finding).collect()
+    let unreadable = unreadable.map(|error| fail("encryption", format!("no pageserver starts without its key file: {error}")));
+    unreadable.into_iter().chain(disks.into_iter().map(finding)).collect()
 }
 
 fn device_model(dir: &Path) -> Finding {

@@ -12,6 +12,7 @@ use ironpage_layout::bucket::Owner;
 use ironpage_s3::{KeyFile, Location};
 use ironpage_storage_api::bucket::{Encryption, Status as BucketStatus};
 use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -58,6 +59,7 @@ pub fn create_key(path: &Path, saving: &Saving<'_>) -> Result<String> {
             path.display()
         )));
     }
+    refuse_beside_data(&path)?;
     let dir = path.parent().unwrap_or(&path);
     tempfile::tempfile_in(dir).at("create a file in", dir)?;
     save(&keys, &path, saving)?;
@@ -88,7 +90,9 @@ pub fn retire(cluster: &Cluster, path: &Path) -> Result<Vec<String>> {
     if old.is_empty() {
         return Ok(old);
     }
-    let waiting = waiting_for(cluster, &bucket, Some(&keys.label()))?;
+    let mut waiting = waiting_for(cluster, &bucket, Some(&keys.label()))?;
+    // A lost keyring that is put back needs its old key.
+    waiting.extend(bucket.problems.first().map(|problem| format!("the bucket has a problem: {problem}")));
     if !waiting.is_empty() {
         let why = waiting.join("; ");
         return Err(Error::Refused(format!(
@@ -115,6 +119,10 @@ pub fn status(cluster: &Cluster) -> Result<Status> {
     let keys = key_file.as_deref().map(KeyFile::read).transpose()?;
     let wrapping_key = keys.as_ref().map(KeyFile::label);
     let mut pending = waiting_for(cluster, &bucket, wrapping_key.as_deref())?;
+    let labels = BTreeSet::from_iter(bucket.tenants.iter().filter_map(|it| it.encryption.as_ref()?.wrapping_key.as_ref()));
+    if wrapping_key.is_none() && labels.len() > 1 {
+        pending.push("the tenants have different wrapping keys, so some pageserver may still have an old credential".into());
+    }
     let unencrypted: u64 = bucket.tenants.iter().filter_map(|tenant| tenant.encryption.as_ref()?.unencrypted_bytes).sum();
     pending.extend((unencrypted > 0).then(|| format!("{} are still to be encrypted", progress::bytes(unencrypted))));
     pending.extend(bucket.purging.iter().map(|id| format!("the bucket still has objects of the deleted tenant {id}")));
@@ -134,12 +142,8 @@ pub fn decrypt(location: &Location, key: &str) -> Result<Bytes> {
     bucket::run(async {
         let bucket = location.open()?;
         let listed = bucket.list(key).await?.into_iter().find(|object| object.key == key).ok_or_else(missing)?;
-        let check = async |bytes: Bytes| {
-            let is_layer_damaged = key.ends_with(".layer") && ironpage_layout::layer::check(&bytes).is_err();
-            Some(bytes).filter(|bytes| bytes.len() as u64 == listed.length && !is_layer_damaged).ok_or(())
-        };
-        let read = bucket.get_checked(key, listed.length, check).await?.ok_or_else(missing)?;
-        read.map_err(|()| Error::Refused(format!("{key} is damaged: `ironpage scrub` repairs it if a good copy exists")))
+        let read = bucket.get_authentic(key, listed.length).await?.ok_or_else(missing)?;
+        read.map_err(|_| Error::Refused(format!("{key} is damaged: `ironpage scrub` repairs it if a good copy exists")))
     })
 }
 
@@ -160,7 +164,7 @@ fn waiting_for(cluster: &Cluster, bucket: &BucketStatus, label: Option<&str>) ->
     if let Some(silent) = crate::status::bucket::silent_pageservers(bucket).next() {
         return Ok(vec![format!("{silent} does not answer")]);
     }
-    let mut groups = std::collections::BTreeMap::<_, Vec<String>>::new();
+    let mut groups = BTreeMap::<_, Vec<String>>::new();
     for tenant in cluster.api().tenants()? {
         let state = match bucket.tenants.iter().find(|it| it.id == tenant.id).map(|it| it.encryption.as_ref()) {
             None => "no pageserver reports on",
@@ -188,7 +192,6 @@ fn save(keys: &KeyFile, original: &Path, saving: &Saving<'_>) -> Result<()> {
         Saving::Output(print) => return print(&keys.secret_text()),
         Saving::File(copy) => std::path::absolute(copy).at("find", copy)?,
     };
-    let place = |path: &Path| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
     if place(&copy).is_some_and(|copy| Some(copy) == place(original)) {
         return Err(Error::Refused("--save-to names the key file itself: choose a place that outlives this machine".into()));
     }
@@ -198,14 +201,7 @@ fn save(keys: &KeyFile, original: &Path, saving: &Saving<'_>) -> Result<()> {
             copy.display()
         )));
     }
-    let is_unfit =
-        |dir: &&Path| dir.join("cluster.json").is_file() || [Owner::PREFIX, HEARTBEATS].iter().all(|it| dir.join(it).is_dir());
-    if let Some(dir) = place(&copy).iter().flat_map(|copy| copy.ancestors().skip(1)).find(is_unfit) {
-        return Err(Error::Refused(format!(
-            "{} is a cluster's directory or a bucket, whose readers must not get the key: save it elsewhere",
-            dir.display()
-        )));
-    }
+    refuse_beside_data(&copy)?;
     create(&copy, &keys.secret_text())?;
     if KeyFile::read(&copy)? != *keys {
         return Err(Error::Refused(format!("{} does not have what was written to it: choose another disk", copy.display())));
@@ -213,6 +209,22 @@ fn save(keys: &KeyFile, original: &Path, saving: &Saving<'_>) -> Result<()> {
     let device = |path: &Path| Some(path.parent()?.metadata().ok()?.dev());
     if device(&copy) == device(original) {
         progress::line(&format!("warning: {} is on the key file's own disk: move it off this machine now", copy.display()));
+    }
+    Ok(())
+}
+
+fn place(path: &Path) -> Option<PathBuf> {
+    Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
+}
+
+fn refuse_beside_data(path: &Path) -> Result<()> {
+    let is_unfit =
+        |dir: &&Path| dir.join("cluster.json").is_file() || [Owner::PREFIX, HEARTBEATS].iter().all(|it| dir.join(it).is_dir());
+    if let Some(dir) = place(path).iter().flat_map(|path| path.ancestors().skip(1)).find(is_unfit) {
+        return Err(Error::Refused(format!(
+            "{} is a cluster's directory or a bucket, whose readers must not get the key: choose another place",
+            dir.display()
+        )));
     }
     Ok(())
 }

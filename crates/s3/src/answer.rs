@@ -156,6 +156,7 @@ fn failure(status: StatusCode, complaint: &Complaint) -> Failure {
         },
         (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken" | "InvalidToken") => "check the credentials",
         (401 | 403, _) => "check the credentials, and that they may list, read, write and delete in this bucket",
+        (_, "InvalidBucketName") => "a bucket's name has 3 to 63 lower-case letters, digits, dots and hyphens",
         (413, _) | (_, "EntityTooLarge") => "raise the size limit of the store, or of the proxy in front of it",
         _ => "check that --s3-endpoint is the store's S3 port, and whether that needs https://",
     };

@@ -212,7 +212,11 @@ impl LayerContext {
         if !self.is_local(record) {
             self.lost.borrow_mut().insert(self.key(record), (offset, self.caches.troubles.begin(Trouble::LOST_LAYER)));
         }
-        let state = error.map_or("missing".into(), |error| format!("damaged ({error})"));
+        let state = match (error, bucket.unknown_key(self.timeline.tenant)) {
+            (None, _) => "missing".into(),
+            (Some(_), Some(why)) => format!("unreadable, probably only because {why}"),
+            (Some(error), None) => format!("damaged ({error})"),
+        };
         let url = bucket.error("read", &self.object(record), Failure::NotFound).url;
         StoreError::LostLayer { path: self.path(record), url, state }
     }

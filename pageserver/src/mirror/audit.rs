@@ -135,7 +135,7 @@ impl Mirror {
         self.note_listed_losses(lacking().difference(&before).copied());
         if lost > 0 {
             warn!(
-                "tenant {}: the store has lost or cut {lost} objects that it had acknowledged; they are uploaded again",
+                "tenant {}: the store has lost or cut {lost} objects that it had acknowledged; they are uploaded again if a copy is left",
                 self.tenant
             );
             self.note_loss(lost);

@@ -6,7 +6,10 @@ use super::tenant::Mirror;
 use super::{MirrorError, PERIOD};
 use crate::branches::Branches;
 use ironpage_bucket::Finding;
+use ironpage_daemon::error;
 use ironpage_io::futures::race;
+use ironpage_layout::bucket::Name;
+use ironpage_storage_api::scrub;
 use std::time::Duration;
 
 /// The pause after a failure. Vault may be down or refuse every tenant.
@@ -18,7 +21,7 @@ impl Mirror {
         if !self.bucket().encrypts() {
             return std::future::pending().await;
         }
-        let keys = self.repeat(branches, Task::Keys, async || self.maintain_keys().await.map(|()| false));
+        let keys = self.repeat(branches, Task::Keys, async || self.maintain_keys(branches).await.map(|()| false));
         race(keys, self.repeat(branches, Task::Conversion, async || self.convert_one().await)).await;
     }
 
@@ -35,9 +38,33 @@ impl Mirror {
         }
     }
 
-    async fn maintain_keys(&self) -> Result<(), MirrorError> {
+    async fn maintain_keys(&self, branches: &Branches) -> Result<(), MirrorError> {
         self.may_write()?;
+        self.note_key_loss(branches).await;
         Ok(self.bucket().maintain_keys(self.tenant, self.shared.config.grace).await?)
+    }
+
+    /// Listings do not show which objects a lost keyring has made unreadable. So all of the tenant's count as damaged, also across
+    /// a restart, until the scrub has replaced or reported each.
+    async fn note_key_loss(&self, branches: &Branches) {
+        let Some((why, scrub)) = self.unknown_key().zip(branches.scrubs().of_bucket()) else {
+            return self.is_key_loss_noted.set(false);
+        };
+        if !self.is_key_loss_noted.get() {
+            let message = format!("{why}. Meanwhile the scrub uploads again what the pageserver and the safekeepers still have");
+            error!("{message}");
+            scrub
+                .adopt(vec![scrub::Finding { file: Name::prefix_of(self.tenant), is_damage: true, message, tables: Vec::new() }])
+                .await;
+            self.is_key_loss_noted.set(true);
+        }
+    }
+
+    /// [`Mirror::unknown_key`], for as long as that has consequences.
+    pub fn key_loss(&self, branches: &Branches) -> Option<String> {
+        let (why, prefix) = (self.unknown_key()?, Name::prefix_of(self.tenant));
+        let has_findings = branches.scrubs().of_bucket()?.findings().iter().any(|finding| finding.file.starts_with(&prefix));
+        (has_findings || self.is_failing() || !self.is_key_loss_noted.get() && !self.is_deleted(branches)).then_some(why)
     }
 
     async fn convert_one(&self) -> Result<bool, MirrorError> {

@@ -8,6 +8,7 @@ use crate::branches::Branches;
 use crate::placement::step::Claim;
 use crate::timeline::Timeline;
 use ironpage_bucket::bundle::Bundle;
+use ironpage_io::futures::race;
 use ironpage_layout::{Lsn, TenantId};
 use ironpage_map::PlacementNumber;
 use std::rc::Rc;
@@ -61,9 +62,14 @@ impl Mirrors {
         self.start(branches, tenant);
     }
 
-    /// Waits until the bucket has the tenant's present layers and bundles. Returns false if the generation is lost first.
+    /// Waits until the bucket has the tenant's present layers, bundles and keys. Returns false if the generation is lost first.
     pub(crate) async fn hand_over(&self, tenant: TenantId) -> bool {
         let Some(mirror) = self.get(tenant) else { return false };
+        if mirror.bucket().encrypts() {
+            // If a wrapping key is lost, only this process has the data keys.
+            let check = async || Ok(mirror.bucket().scrub_keys(tenant, mirror.shared.config.grace).await.map(drop)?);
+            race(mirror.retry(Task::Keys, check), mirror.wait_until(|| mirror.is_fenced())).await;
+        }
         let before = mirror.ask_for_inventory();
         let has_inventory = || mirror.tracker.borrow().complete().is_some_and(|facts| facts.sequence > before);
         mirror.wait_until(|| mirror.is_fenced() || has_inventory() && mirror.bundles.are_uploaded()).await;

@@ -60,6 +60,12 @@ impl Problems {
         problem.text = text;
     }
 
+    /// For a failure that the operator has been told of already.
+    pub fn begin_lasting(&self, task: Task, error: &MirrorError) {
+        self.begin(task, error, now());
+        self.all.borrow_mut().entry(task).and_modify(|problem| problem.is_lasting = true);
+    }
+
     pub fn end(&self, task: Task) {
         let mut all = self.all.borrow_mut();
         if let Some(problem) =

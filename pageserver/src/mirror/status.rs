@@ -37,7 +37,7 @@ impl Mirrors {
             problems.push(format!("{}: the heartbeat has waited {} s for the store", shared.problems.subject, silence.as_secs()));
         }
         problems.extend(mirrors.iter().flat_map(|mirror| mirror.holes(branches)));
-        problems.extend(mirrors.iter().filter(|mirror| mirror.is_failing()).filter_map(|mirror| mirror.unknown_key()));
+        problems.extend(mirrors.iter().filter_map(|mirror| mirror.key_loss(branches)));
         let unrecovered = branches.unrecovered();
         problems.extend(unrecovered.iter().map(ToString::to_string));
         problems.extend(shared.config.bucket.archive_problem());

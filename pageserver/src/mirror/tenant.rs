@@ -66,6 +66,8 @@ pub(super) struct Mirror {
     pub is_running: Watch<bool>,
     /// Whether a safekeeper was seen to hold a higher claim.
     pub is_contested: Cell<bool>,
+    /// Whether the scrub was told that a data key is in no keyring.
+    pub is_key_loss_noted: Cell<bool>,
     /// Whether the bucket has all that the tenant's next owner needs.
     pub is_handed_over: Cell<bool>,
     /// Number of requests that wait for the safekeepers' answers about this tenant.
@@ -136,6 +138,7 @@ impl Mirror {
             end: Watch::new(None),
             is_running: Watch::new(true),
             is_contested: Cell::new(false),
+            is_key_loss_noted: Cell::new(false),
             is_handed_over: Cell::new(false),
             requests: Watch::new(0),
             shared,

@@ -144,7 +144,8 @@ impl Timeline {
             (None, _) => read_head(&store, store.last_record_lsn(), store.prev_record_lsn()).await.map(|it| (Some(it), None)),
         };
         let loaded = match read {
-            Err(HeadError::Store(error)) if on_damage == OnDamage::Open && error.is_damage() => {
+            // If the read has met damage while the store is down, the error is the store's.
+            Err(HeadError::Store(error)) if on_damage == OnDamage::Open && (error.is_damage() || store.may_need_bucket()) => {
                 let id = store.timeline().timeline;
                 ironpage_daemon::error!("timeline {id}: no endpoint can start on it until this file is repaired: {error}");
                 (None, None)

@@ -95,7 +95,12 @@ impl Chunks {
                 yield_now().await;
             }
         }
-        if authentic == self.bytes.len().div_ceil(STORED_BYTES) { Ok(plain.into()) } else { Err(plain.into()) }
+        // Even an empty object has a chunk.
+        if authentic == self.bytes.len().div_ceil(STORED_BYTES).max(self.is_whole.into()) {
+            Ok(plain.into())
+        } else {
+            Err(plain.into())
+        }
     }
 
     /// Each step adds a chunk to `plain`, and says whether it is authentic.

@@ -26,7 +26,11 @@ impl Bucket {
         }
         if let Some(id) = lacking() {
             let folder = format!("{}/{}", self.url().trim_end_matches('/'), keyrings_of(tenant.id));
-            let why = format!("no intact keyring in {folder} has data key {:016x}: put that folder back from a copy", id.0);
+            let advice = match tenant.still_wrapped.borrow().as_ref() {
+                Some(why) => format!("an earlier keyring may have it, but {why}. Then restart the pageserver"),
+                None => "put that folder back from a copy".into(),
+            };
+            let why = format!("no intact keyring in {folder} has data key {:016x}: {advice}", id.0);
             if !tenant.is_owned.get() {
                 return Err(self.key_error(tenant, Failure::NoKey(why)));
             }
@@ -78,7 +82,7 @@ impl Bucket {
                 match source.unwrap(tenant.id, &wrapped).await {
                     Ok(secret) => opened = Some((wrapped, keyring::keys_in(&secret))).filter(|(_, keys)| keys.contains_key(&id)),
                     // A pageserver that had lost the tenant may have left it. An object that needs it still fails.
-                    Err(Failure::NoKey(_)) if has_later => {}
+                    Err(Failure::NoKey(why)) if has_later => drop(tenant.still_wrapped.replace(Some(why))),
                     Err(failure) => return Err(self.key_error(tenant, failure)),
                 }
             }

@@ -61,6 +61,8 @@ struct Tenant {
     unwrapped: Cell<Option<(Instant, u64)>>,
     /// The last failure for lack of a key.
     lack: RefCell<Option<String>>,
+    /// Why a keyring before the newest one could not be unwrapped.
+    still_wrapped: RefCell<Option<String>>,
     /// The last data key that the owner has found in no keyring, and a sentence about it.
     unknown_key: RefCell<Option<(KeyId, String)>>,
 }
@@ -71,7 +73,7 @@ impl Encryption {
     }
 
     fn tenant(&self, id: TenantId) -> Rc<Tenant> {
-        let (keys, unencrypted, is_owned, unwrapped, lack, unknown_key) = Default::default();
+        let (keys, unencrypted, is_owned, unwrapped, lack, still_wrapped, unknown_key) = Default::default();
         let new = || Tenant {
             id,
             keys,
@@ -81,6 +83,7 @@ impl Encryption {
             is_owned,
             unwrapped,
             lack,
+            still_wrapped,
             unknown_key,
         };
         self.tenants.borrow_mut().entry(id).or_insert_with(|| Rc::new(new())).clone()

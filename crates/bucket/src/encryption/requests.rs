@@ -100,6 +100,31 @@ impl Bucket {
         range: Option<Range<u64>>,
         length: u64,
     ) -> Result<Option<Bytes>, Error> {
+        let Some(Ok(plain) | Err(plain)) = self.get_chunks(tenant, key, range.clone(), length).await? else { return Ok(None) };
+        let Some(range) = range else { return Ok(Some(plain)) };
+        let start = plain.len().min(range.start as usize % PLAIN_BYTES);
+        let wanted = range.end.saturating_sub(range.start) as usize;
+        Ok(Some(plain.slice(start..plain.len().min(start.saturating_add(wanted)))))
+    }
+
+    /// Reads a whole object, for a caller without checks of its own. The inner error says that its encryption shows damage.
+    pub async fn get_authentic(&self, key: &str, length: u64) -> Result<Option<Result<Bytes, Bytes>>, Error> {
+        if let Some(tenant) = tenant_of(key)
+            && let Some(read) = self.get_chunks(&self.encryption().tenant(tenant), key, None, length).await?
+        {
+            return Ok(Some(read));
+        }
+        Ok(self.get_raw(key, None, length).await?.map(Ok))
+    }
+
+    /// Decrypts the chunks that have `range`. The inner error has what is left of damaged ones.
+    async fn get_chunks(
+        &self,
+        tenant: &Tenant,
+        key: &str,
+        range: Option<Range<u64>>,
+        length: u64,
+    ) -> Result<Option<Result<Bytes, Bytes>>, Error> {
         let (numbers, offset) = (range.as_ref().map(chunk::numbers_of), |number: u64| number.saturating_mul(STORED_BYTES as u64));
         let stored = numbers.as_ref().map(|numbers| offset(numbers.start)..offset(numbers.end));
         let (name, first) = (format!("{key}{SUFFIX}"), numbers.map_or(0, |numbers| numbers.start));
@@ -115,15 +140,11 @@ impl Bucket {
             }
         };
         // Different damage gives the same plaintext, so the caller could not tell a damaged object from two bad transfers.
-        let plain = match self.read_until(key, async || self.get_raw(&name, stored.clone(), length).await, decrypt).await? {
-            None => return Ok(None),
-            Some(Ok(plain)) => plain?,
-            Some(Err(damaged)) => damaged,
-        };
-        let Some(range) = range else { return Ok(Some(plain)) };
-        let start = plain.len().min(range.start as usize % PLAIN_BYTES);
-        let wanted = range.end.saturating_sub(range.start) as usize;
-        Ok(Some(plain.slice(start..plain.len().min(start.saturating_add(wanted)))))
+        match self.read_until(key, async || self.get_raw(&name, stored.clone(), length).await, decrypt).await? {
+            None => Ok(None),
+            Some(Ok(plain)) => Ok(Some(Ok(plain?))),
+            Some(Err(damaged)) => Ok(Some(Err(damaged))),
+        }
     }
 
     /// All objects whose keys begin with `prefix`. Encrypted ones have their plain names and lengths, also without a key.

@@ -35,7 +35,8 @@ pub async fn copy(source: &Bucket, target: &Bucket, owner: Owner) -> Result<()> 
     for tenant in tenants.into_keys() {
         match copy.tenant(tenant).await {
             Err(_) if let Some(why) = source.lacking_key(tenant) => {
-                progress::line(&format!("warning: tenant {tenant} is copied without a check, because it cannot be read: {why}"));
+                let how = "as it is stored: without a check, with its old keys, and with any unencrypted objects";
+                progress::line(&format!("warning: tenant {tenant} is copied {how}. It cannot be read: {why}"));
                 copy.as_stored(tenant).await?;
             }
             copied => copied?,

@@ -4,7 +4,7 @@ use crate::cluster::Cluster;
 use crate::daemons;
 use crate::error::{Error, Result};
 use crate::manifest::read_manifest;
-use ironpage_bucket::Bytes;
+use ironpage_bucket::{Bytes, Failure};
 use ironpage_endpoint::progress;
 use ironpage_layout::bucket::Item;
 use ironpage_layout::layer::manifest::TimelineRecord;
@@ -28,13 +28,22 @@ pub async fn fetch_back(cluster: &Cluster, from: &Location) -> Result<Option<Str
     }
     progress::line(&format!("fetching {} of evicted layers from {}", progress::bytes(left), from.url));
     let mut lost = BTreeSet::from_iter(0..evicted.len());
+    let mut why = "the bucket has no intact copies".to_string();
     let fetched: Result<()> = async {
         let bucket = from.open()?;
         for (number, Evicted { path, timeline, layer }) in evicted.iter().enumerate() {
             let check =
                 async |bytes: Bytes| layer.decode_header(timeline, &bytes).and_then(|_| layer::check(&bytes)).map(|_| bytes);
             let key = Item::layer(timeline.timeline, layer).key(timeline.tenant);
-            if let Some(Ok(bytes)) = bucket.get_checked(&key, layer.file_length, check).await? {
+            let read = match bucket.get_checked(&key, layer.file_length, check).await {
+                // Other tenants have other keys.
+                Err(error) if matches!(error.failure, Failure::NoKey(_)) => {
+                    why = error.to_string();
+                    continue;
+                }
+                read => read?,
+            };
+            if let Some(Ok(bytes)) = read {
                 ironpage_io::fs::write_atomic(path, &bytes).await.map_err(|error| Error::Refused(error.to_string()))?;
                 lost.remove(&number);
                 left -= layer.file_length;
@@ -43,7 +52,7 @@ pub async fn fetch_back(cluster: &Cluster, from: &Location) -> Result<Option<Str
         Ok(())
     }
     .await;
-    let why = fetched.map_or_else(|error| error.to_string(), |()| "the bucket has no intact copies".into());
+    let why = fetched.map_or_else(|error| error.to_string(), |()| why);
     let names: BTreeSet<_> = lost.iter().map(|number| format!("'{}'", evicted[*number].timeline.name)).collect();
     let (left, names) = (progress::bytes(left), Vec::from_iter(names).join(", "));
     Ok((!lost.is_empty()).then(|| {

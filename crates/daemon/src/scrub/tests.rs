@@ -18,6 +18,7 @@ struct Daemon {
 
 impl Daemon {
     async fn offer(&self, walk: &Walk<'_>) {
+        walk.expect(async { self.files.borrow().len() as u64 * FILE_BYTES }).await;
         if !self.is_reachable.get() {
             return walk.skip("t/".into(), "it is down".into());
         }
@@ -78,6 +79,17 @@ fn a_pass_goes_on_after_a_restart() {
     let disk = Disk::new();
     live(&disk, async |daemon| assert_eq!(daemon.checks_within(64 * MINUTE).await, "abc"));
     live(&disk, async |daemon| assert_eq!(daemon.checks_within(10 * MINUTE).await, "cd"));
+}
+
+#[test]
+fn the_progress_keeps_its_total_after_a_restart() {
+    let disk = Disk::new();
+    live(&disk, async |_| sleep(64 * MINUTE).await);
+    live(&disk, async |daemon| {
+        daemon.files.borrow_mut().remove("a");
+        sleep(MINUTE).await;
+        assert_eq!(daemon.scrub.report(NodeId(1)).await.running.map(|pass| pass.expected_bytes), Some(4 * FILE_BYTES));
+    });
 }
 
 #[test]

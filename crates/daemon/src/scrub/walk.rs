@@ -66,7 +66,8 @@ impl<'a> Walk<'a> {
     pub async fn expect(&self, bytes: impl Future<Output = u64>) {
         if let Scope::Pass { .. } = self.scope {
             let bytes = bytes.await;
-            self.with_pass(|pass, _| pass.expected_bytes = bytes);
+            // After a restart, the daemon may not know all of its files yet.
+            self.with_pass(|pass, _| pass.expected_bytes = pass.expected_bytes.max(bytes));
         }
     }
 

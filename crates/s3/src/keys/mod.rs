@@ -37,12 +37,18 @@ struct Loaded {
     file: KeyFile,
     edition: u64,
     vault: Option<Vault>,
+    /// Whether the file has changed to another Vault, or to other transit keys, since its last rotation.
+    has_other_vault: bool,
 }
 
 impl Loaded {
-    fn new(path: &Path, file: KeyFile, edition: u64) -> Result<Rc<Loaded>, Error> {
+    fn new(path: &Path, file: KeyFile, before: Option<&Loaded>) -> Result<Rc<Loaded>, Error> {
         let vault = file.vault().map(Vault::new).transpose().map_err(|problem| Error::KeyFile { file: path.into(), problem })?;
-        Ok(Rc::new(Loaded { file, edition, vault }))
+        let has_other_vault = before.is_some_and(|before| {
+            let has_changed = before.file.vault().zip(file.vault()).is_some_and(|(old, new)| !old.has_same_keys(new));
+            has_changed || before.has_other_vault && before.file.label() == file.label()
+        });
+        Ok(Rc::new(Loaded { file, edition: before.map_or(0, |before| before.edition + 1), vault, has_other_vault }))
     }
 }
 
@@ -53,7 +59,7 @@ impl Keys {
         let credential =
             || Some(Path::new(&std::env::var_os("CREDENTIALS_DIRECTORY")?).join(SYSTEMD_NAME)).filter(|it| it.exists());
         let Some(path) = file.map(PathBuf::from).or_else(credential) else { return Ok(None) };
-        let loaded = RefCell::new(Loaded::new(&path, KeyFile::read(&path)?, 0)?);
+        let loaded = RefCell::new(Loaded::new(&path, KeyFile::read(&path)?, None)?);
         Ok(Some(Box::new(Keys {
             path,
             loaded,
@@ -79,7 +85,7 @@ impl Keys {
         let file = read.map_err(|failure| Error::Start(failure.to_string()))??;
         let before = self.loaded.borrow().clone();
         if file != before.file {
-            self.loaded.replace(Loaded::new(&self.path, file, before.edition + 1)?);
+            self.loaded.replace(Loaded::new(&self.path, file, Some(&before))?);
         }
         Ok(())
     }
@@ -124,7 +130,8 @@ impl KeySource for Keys {
     }
 
     fn expects(&self, label: &str) -> bool {
-        label.starts_with(vault::LABEL) && self.loaded.borrow().vault.is_some()
+        let loaded = self.loaded.borrow();
+        label.starts_with(vault::LABEL) && loaded.vault.is_some() && !loaded.has_other_vault
     }
 
     fn problem(&self) -> Option<String> {

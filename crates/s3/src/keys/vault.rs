@@ -34,6 +34,13 @@ pub(super) struct Settings {
     pub rotation: u32,
 }
 
+impl Settings {
+    pub fn has_same_keys(&self, other: &Settings) -> bool {
+        let [own, other] = [self, other].map(|it| (&it.address, &it.namespace, &it.mount, &it.key_prefix));
+        own == other
+    }
+}
+
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Token {
     Text(String),

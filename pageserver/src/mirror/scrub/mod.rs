@@ -10,7 +10,8 @@ mod wal;
 
 pub(super) use listed::Losses;
 
-use super::tenant::Mirror;
+use super::problems::Task;
+use super::tenant::{Mirror, RETRY_MAX};
 use super::{MirrorError, Mirrors};
 use crate::branches::Branches;
 use crate::layers::Condition;
@@ -74,12 +75,13 @@ impl Mirror {
         if !is_ready() {
             return Err(branches.mirrors().holdup(self.tenant).unwrap_or("its first upload has not begun".into()));
         }
-        let mut has_damage = false;
+        let (mut has_damage, mut lacks_layers) = (false, false);
         for (key, subject, length) in self.subjects(branches) {
             let mut failure = None;
             let check = async {
                 let outcome = self.scrub(branches, subject, length).await;
                 has_damage |= matches!(outcome, Ok(Outcome::Damaged { .. }));
+                lacks_layers |= matches!((subject, &outcome), (Subject::Item(Item::Layer(..)), Ok(Outcome::NotNeeded)));
                 let outcome = outcome.unwrap_or_else(|error| {
                     let message = format!("{}: {key} cannot be checked: {error}", self.problems.subject);
                     failure = Some(error);
@@ -98,6 +100,10 @@ impl Mirror {
         }
         // Objects that wait for an upload have no findings of their own. This name comes after all keys.
         let uploads = async {
+            // The uploads may have failed for a layer that was put back since.
+            if !has_damage && !lacks_layers && self.problems.of_task(Task::Publish).is_some() {
+                let _ = timeout(3 * RETRY_MAX, self.wait_until(|| !self.is_failing())).await;
+            }
             // Damage is reported already, and may keep uploads from ending.
             let is_complete = has_damage || self.shared.lost.get() == 0 || self.wait_for_uploads(branches).await;
             self.report_listed_repairs(branches);
@@ -127,7 +133,9 @@ impl Mirror {
     /// With their keys and lengths, in the order of the keys.
     fn subjects(&self, branches: &Branches) -> Vec<(String, Subject, u64)> {
         let (tracker, state) = (self.tracker.borrow(), branches.state());
-        let wal = state.branches_of(self.tenant).flat_map(|it| self.needed_wal(it).into_iter().map(|piece| (it.timeline, piece)));
+        let wal = state
+            .branches_of(self.tenant)
+            .flat_map(|it| self.needed_wal(branches, it).into_iter().map(|piece| (it.timeline, piece)));
         let items = tracker.current().chain(wal.map(|(id, piece)| (Item::Wal(id, piece), piece.length())));
         let bundle = |it: Bundle| Some((it.parts().next()?.key(self.tenant), Subject::Bundle(it), it.length));
         let mut all = Vec::from_iter(items.map(|(item, length)| (item.key(self.tenant), Subject::Item(item), length)));
@@ -154,6 +162,7 @@ impl Mirror {
             (Outcome::Damaged { message, tables }, Some(cause)) => {
                 Outcome::Damaged { message: format!("{message}. Also, {cause}"), tables }
             }
+            (Outcome::Repaired(message), Some(_)) => Outcome::Repaired(format!("{message}. The likely cause is a lost keyring")),
             (outcome, _) => outcome,
         })
     }
@@ -167,7 +176,12 @@ impl Mirror {
                 Outcome::Repaired(format!("{subject}: the keyring in {urls} was damaged or missing, and is stored again"))
             }
             Err(error @ Error { failure: Failure::NoKey(_), .. }) => damaged(format!("{subject}: a restore would fail: {error}")),
-            Err(error) => return Err(error.into()),
+            Err(error) => {
+                // The command refers to the status, which would otherwise lag by some seconds.
+                let error = error.into();
+                self.problems.begin_lasting(Task::Keys, &error);
+                return Err(error);
+            }
         })
     }
 

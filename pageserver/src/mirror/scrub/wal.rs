@@ -17,10 +17,11 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 impl Mirror {
-    pub(super) fn needed_wal(&self, branch: &BranchRecord) -> BTreeSet<WalPiece> {
-        let needed = |archive: &mut Archive| {
-            archive.needed().into_iter().chain(archive.gaps().take_while(|_| branch.kind == BranchKind::Archive)).collect()
-        };
+    /// With the gaps, because a lost segment looks like one that waits for its upload until the safekeepers were asked for it.
+    pub(super) fn needed_wal(&self, branches: &Branches, branch: &BranchRecord) -> BTreeSet<WalPiece> {
+        let has_gaps = branch.kind == BranchKind::Archive || self.written(branches, branch.timeline).is_some();
+        let needed =
+            |archive: &mut Archive| archive.needed().into_iter().chain(archive.gaps().take_while(|_| has_gaps)).collect();
         self.wal.with(branch.timeline, needed).unwrap_or_default()
     }
 
@@ -51,11 +52,20 @@ impl Mirror {
                 damage.map_err(|error| failure.set(Some(error))).ok().flatten().map_or(Ok(()), Err)
             }
         };
+        let is_gap = || is_written && self.wal.with(id, |archive| !archive.needed().contains(&piece)) == Some(true);
+        // The upload may end while the object is read.
+        let was_gap = is_gap();
         let object = examine(self.bucket(), &key, piece.length(), check).await?;
         failure.take().map_or(Ok(()), Err)?;
         let Some(fault) = fault_of(&object) else { return Ok(Outcome::Intact) };
-        if !self.needed_wal(&branch).contains(&piece) {
+        if !self.needed_wal(branches, &branch).contains(&piece) {
             return Ok(Outcome::NotNeeded);
+        }
+        let awaits_upload = was_gap || is_gap();
+        match &copy {
+            Ok(Some(_)) if awaits_upload => return Ok(Outcome::NotNeeded),
+            Err(error) if awaits_upload => return Ok(Outcome::Unchecked(format!("{subject} is not uploaded yet: {error}"))),
+            _ => {}
         }
         if let Ok(Some(_)) = copy {
             self.losses.forget(item);

@@ -36,7 +36,7 @@ fn log_of(path: &Path) -> String {
 }
 
 /// Waits until the process has logged a line that contains all of these parts.
-fn wait_logged(process: &Process, parts: &[&str]) {
+pub fn wait_logged(process: &Process, parts: &[&str]) {
     eventually(&format!("{} logs {parts:?}", process.name), MINUTE, || {
         log_of(&process.log).lines().any(|line| parts.iter().all(|part| line.contains(part))).then_some(())
     });

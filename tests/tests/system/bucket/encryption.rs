@@ -1,7 +1,8 @@
 //! An encrypted bucket: what a reader of the store sees, rotation, erasure, and restores with and without the key.
 
 use super::{MINUTE, Outside, assert_says, exits, items, restore, starting, switch_wal, up, wait_confirmed, wait_for_problem};
-use crate::collection::NOISE;
+use crate::collection::{NOISE, files_in};
+use crate::pageservers::{move_to, owner};
 use ironpage_tests::s3::{Server, Verb};
 use ironpage_tests::{Cluster, wait_until};
 use serde_json::Value;
@@ -154,7 +155,12 @@ fn swapped_and_cut_chunks_are_repaired_and_never_served() {
         store.put(key, bytes);
     };
     swap(&layer);
-    store.put(&wal, &store.get(&wal).unwrap()[..5 * STORED_CHUNK_BYTES]);
+    let whole = store.get(&wal).unwrap();
+    for length in [0, 44, 5 * STORED_CHUNK_BYTES + 20] {
+        store.put(&wal, &whole[..length]);
+        assert_says(&cluster.must_fail(1, &["encryption", "decrypt", &wal, "--out", &safe.file("bad")]), "is damaged");
+    }
+    store.put(&wal, &whole[..5 * STORED_CHUNK_BYTES]);
     store.damage(&keyring);
     for key in [&layer, &wal] {
         assert_says(&cluster.must_fail(1, &["encryption", "decrypt", key, "--out", &safe.file("bad")]), "is damaged");
@@ -204,6 +210,28 @@ fn a_tenant_without_its_key_waits_untouched_while_the_others_are_restored() {
     wait_settled(&cluster);
     cluster.must(&["endpoint", "start", "other", "--tenant", "other", "--branch", "main"]);
     assert_eq!(cluster.sql_on("other", "select 1"), "1");
+}
+
+#[test]
+fn a_lost_keyring_is_reported_until_the_objects_that_need_it_are_replaced() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("keyring-lost"));
+    let safe = Safe::with_key(&cluster);
+    // Within this grace period, nothing is read back.
+    up(&cluster, &[&store.arguments()[..], &["--encryption-key".into(), safe.file("key")]].concat());
+    let (expected, keys) = (load(&cluster), format!("tenants/{}/keys/", id_of(&cluster, "main")));
+    cluster.must(&["down"]);
+    objects_below(&store, &keys).keys().for_each(|key| store.delete(key));
+    cluster.ironpage(&["up", "--detach", "--no-restart"]);
+    wait_for_problem(&cluster, "no intact keyring");
+    wait_until("no problem is left", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
+    assert_says(&cluster.must(&["scrub", "--status"]), "a lost keyring");
+    let drill = Cluster::prepare("keyring-lost-drill");
+    let copy = Outside::of(&drill);
+    exits(0, starting(&drill, &["restore", "--to", &copy.0], &safe.options(&store, "saved")));
+    assert_eq!(drill.sql(ROWS), expected);
+
+    fs::remove_file(safe.file("key")).unwrap();
+    assert_says(&exits(1, cluster.command(&["doctor"])).concat(), "no pageserver starts without its key file");
 }
 
 #[test]
@@ -337,7 +365,7 @@ fn a_lost_or_replaced_key_file_is_reported_and_changes_no_keyring() {
         "encrypted with another key",
     );
     let inside = cluster.dir.join("key").display().to_string();
-    assert_says(&cluster.must_fail(1, &["encryption", "rotate", "--save-to", &inside]), "save it elsewhere");
+    assert_says(&cluster.must_fail(1, &["encryption", "rotate", "--save-to", &inside]), "choose another place");
     fs::copy(safe.file("key"), &inside).unwrap();
     assert_says(&exits(1, starting(&cluster, &["up", "--detach"], &["--encryption-key", &inside])).concat(), "must outlive");
     fs::remove_file(inside).unwrap();
@@ -369,4 +397,48 @@ fn a_pageserver_takes_the_systemd_credential_and_writes_nothing_without_it() {
     lose(&cluster);
     restore(&cluster, &safe.options(&store, "saved"), &[]);
     assert_eq!(cluster.sql(ROWS), expected);
+}
+
+#[test]
+fn a_tenant_does_not_move_while_only_its_pageserver_has_its_keys() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("keys-move"));
+    let safe = Safe::with_key(&cluster);
+    cluster.must(&["encryption", "create-key", &safe.file("other"), "--save-to", &safe.file("other-saved")]);
+    up(&cluster, &safe.options(&store, "key"));
+    cluster.must(&["pageserver", "add"]);
+    let expected = load(&cluster);
+    wait_settled(&cluster);
+    fs::copy(safe.file("other"), safe.file("key")).unwrap();
+    wait_for_problem(&cluster, "lacks the line KEY=");
+    std::thread::scope(|scope| {
+        scope.spawn(|| move_to(&cluster, "main", 2));
+        std::thread::sleep(MINUTE / 6);
+        let early = owner(&cluster, "main");
+        fs::copy(safe.file("saved"), safe.file("key")).unwrap();
+        assert_eq!(early, 1);
+    });
+    assert_eq!(cluster.sql(ROWS), expected);
+}
+
+#[test]
+fn a_tenant_without_keys_does_not_cost_others_their_evicted_layers_when_the_bucket_is_abandoned() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("keys-abandon"));
+    let safe = Safe::with_key(&cluster);
+    up(&cluster, &[safe.options(&store, "key"), vec!["--max-layer-size".into(), "1MiB".into()]].concat());
+    cluster.must(&["tenant", "create", "other"]);
+    wait_confirmed(&cluster);
+    wait_until("layers of both tenants are evicted", MINUTE, || {
+        let status = cluster.json(&["status"]);
+        items(&status["bucket"]["tenants"]).iter().all(|it| it["branches"][0]["evicted_bytes"].as_u64() > Some(0))
+    });
+    let ids = ["main", "other"].map(|name| id_of(&cluster, name));
+    cluster.must(&["down"]);
+    // The first tenant in the directory loses its keys.
+    let dirs = fs::read_dir(cluster.dir.join("pageserver-1")).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap());
+    let [lost, kept] = Vec::from_iter(dirs.filter(|name| ids.contains(name))).try_into().unwrap();
+    objects_below(&store, &format!("tenants/{lost}/keys/")).keys().for_each(|key| store.delete(key));
+    let layers = || files_in(&cluster.dir.join("pageserver-1").join(&kept)).len();
+    let (before, new) = (layers(), Outside::of(&cluster));
+    assert_says(&cluster.must_fail(1, &["up", "--detach", "--bucket", &new.0, "--abandon-bucket"]), "no intact keyring");
+    assert!(layers() > before);
 }

@@ -15,7 +15,7 @@ pub fn wait_trimmed(cluster: &Cluster, safekeeper: usize, branch: &str, segment:
 }
 
 /// Writes to the branch until the first two safekeepers have trimmed its present segment. Returns the name of that segment.
-fn write_until_trimmed(cluster: &Cluster, branch: &str) -> String {
+pub fn write_until_trimmed(cluster: &Cluster, branch: &str) -> String {
     let segment = cluster.sql_on(branch, "select pg_walfile_name(pg_switch_wal())");
     cluster.sql_on(branch, &format!("create table filler as select {NOISE} from generate_series(1, 14000) g"));
     (0..2).for_each(|safekeeper| wait_trimmed(cluster, safekeeper, branch, &segment));

@@ -88,6 +88,17 @@ fn deleting_a_transit_key_erases_its_tenant_and_no_other() {
     vault.run(&format!("write transit/keys/ironpage-{id}/config min_decryption_version=2"));
     exits(0, cluster.command(&["scrub"]));
 
+    // The key file of another cluster has another label too, but is no rotation.
+    let (own, keyrings) = (fs::read_to_string(safe.file("key")).unwrap(), || wait_settled(&cluster)["tenants"].clone());
+    let before = keyrings();
+    let other = own.lines().filter(|line| !line.starts_with("TRANSIT_")).chain(["TRANSIT_KEY_PREFIX=ironpage-staging-"]);
+    fs::write(safe.file("key"), Vec::from_iter(other).join("\n") + "\n").unwrap();
+    wait_for_problem(&cluster, "only in the pageserver's memory");
+    fs::write(safe.file("key"), own).unwrap();
+    assert_eq!(keyrings(), before);
+    cluster.must(&["encryption", "rotate"]);
+    wait_settled(&cluster);
+
     // The pageserver has its data keys in memory.
     let delete_key = |id: &str| {
         vault.run(&format!("write transit/keys/ironpage-{id}/config deletion_allowed=true"));

@@ -1,6 +1,8 @@
 //! What the cluster does while damage cannot be repaired yet.
 
 use super::*;
+use crate::bad_input::wait_logged;
+use crate::bucket::trimming::{wait_trimmed, write_until_trimmed};
 use crate::bucket::wait_for_problem;
 
 #[test]
@@ -53,7 +55,7 @@ fn status_says_that_a_lost_layer_holds_up_uploads_and_trimming() {
         let said = cluster.must(&["status"]);
         [&key, "tenant 'other'", "back from a copy, and run `ironpage scrub`"].iter().for_each(|it| assert_says(&said, it));
         store.put(&key, good.clone());
-        cluster.ironpage(&["scrub"]);
+        scrub(&cluster, 0);
         wait_until("no problem is left", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
     }
 }
@@ -78,6 +80,12 @@ fn a_branch_whose_layers_have_no_good_copy_does_not_keep_the_pageserver_from_sta
     };
     let objects: Vec<_> = layers(&cluster, &store).into_iter().filter(|(_, key)| !key.contains(&*main)).map(damage).collect();
 
+    // The first start does not learn that the objects are damaged too.
+    store.inject(Fault::Down);
+    cluster.ironpage(&["up", "--detach", "--no-restart"]);
+    cluster.must(&["tenant", "list"]);
+    store.heal();
+    cluster.must(&["down"]);
     cluster.start();
     assert_eq!(cluster.sql(ALL_ROWS), expected);
     assert_says(&cluster.must_fail(1, &["endpoint", "start", "other"]), ".layer");
@@ -91,6 +99,30 @@ fn a_branch_whose_layers_have_no_good_copy_does_not_keep_the_pageserver_from_sta
     cluster.must(&["endpoint", "start", "other"]);
     assert_eq!(cluster.sql_on("other", "table acked"), "1");
     wait_until("no problem is left", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
+}
+
+#[test]
+fn a_lost_segment_stays_a_finding_when_a_listing_notices_it_too() {
+    let store = Server::start();
+    let cluster = up_on(&store, "scrub-hole", Duration::ZERO);
+    let early = flush_early(&cluster);
+    let segment = write_until_trimmed(&cluster, "main");
+    wait_trimmed(&cluster, 2, "main", &segment);
+    drop(early);
+    cluster.start();
+    scrub(&cluster, 0);
+    let key = store.objects().into_keys().find(|key| key.ends_with(&segment)).unwrap();
+    let good = store.get(&key).unwrap();
+    store.delete(&key);
+    assert_says(&scrub(&cluster, 1), &key);
+    // Now the pageserver cannot learn that the segment is trimmed. A failed request makes a listing due.
+    (0..3).for_each(|number| cluster.kill(&cluster.nth("safekeeper", number)));
+    store.inject(Fault::Busy.rule().times(2));
+    wait_logged(&cluster.nth("pageserver", 0), &["the store has lost or cut 1 objects"]);
+    assert_says(&scrub(&cluster, 1), &format!("{key} is missing"));
+    store.put(&key, good);
+    cluster.start();
+    scrub(&cluster, 0);
 }
 
 #[test]
