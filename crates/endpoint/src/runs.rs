@@ -42,6 +42,13 @@ impl Run {
         self.is_closed || !self.supervisor.is_alive()
     }
 
+    /// A primary without its lease answers nobody, and its successor may be counting. Until Postgres has reported its leases, the
+    /// count cannot jump, because the machine may have been frozen since the last call.
+    fn advance(&mut self, elapsed: Duration, leased: Option<Duration>, needs_lease: bool) {
+        let unreported = if needs_lease { self.seconds + 2 } else { u64::MAX };
+        self.seconds = self.seconds.max(elapsed.as_secs().min(leased.map_or(unreported, |leased| leased.as_secs())));
+    }
+
     fn encode(&self) -> Vec<u8> {
         let json = serde_json::to_string(self).expect("a run has only numbers and text");
         format!("{json:<0$}\n", FILE_BYTES - 1).into_bytes()
@@ -115,7 +122,7 @@ impl Stopwatch {
             supervisor: supervisor.clone(),
         };
         let elapsed = move || began.elapsed() + Duration::from_nanos(since_1970.subsec_nanos().into());
-        let (stop, stopped) = channel();
+        let ((stop, stopped), needs_lease) = (channel(), endpoint.needs_lease());
         let count = move || {
             let (mut file, mut has_failed) = (None, false);
             loop {
@@ -129,9 +136,7 @@ impl Stopwatch {
                 }
                 let pause = Duration::from_secs(1) - Duration::from_nanos(elapsed().subsec_nanos().into());
                 run.is_closed = stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout);
-                // A primary without its lease answers nobody, and its successor may be counting.
-                let served = elapsed().min(monitor.leased().unwrap_or(Duration::MAX));
-                run.seconds = run.seconds.max(served.as_secs());
+                run.advance(elapsed(), monitor.leased(), needs_lease);
             }
         };
         let thread = std::thread::Builder::new().spawn(count);
@@ -173,20 +178,25 @@ fn write(file: &mut Option<File>, path: &Path, run: &Run) -> Result<()> {
 mod tests {
     use super::*;
 
+    fn of_one_second() -> Run {
+        let supervisor = Process::of(std::process::id() as i32).unwrap();
+        Run { format: FORMAT, tenant: "t".into(), branch: "b".into(), started_at: 0, seconds: 1, is_closed: false, supervisor }
+    }
+
+    #[test]
+    fn a_freeze_before_the_first_report_does_not_count() {
+        for (leased, needs_lease, counted) in [(None, true, 3), (Some(4), true, 4), (None, false, 40)] {
+            let mut run = of_one_second();
+            run.advance(Duration::from_secs(40), leased.map(Duration::from_secs), needs_lease);
+            assert_eq!(run.seconds, counted);
+        }
+    }
+
     #[test]
     fn a_run_that_was_removed_too_early_comes_back() {
         let temp = tempfile::tempdir().unwrap();
         let runs = Runs(temp.path().join("runs"));
-        let (supervisor, ids, mut file) = (Process::of(std::process::id() as i32).unwrap(), ["a.json".to_string()], None);
-        let run = Run {
-            format: FORMAT,
-            tenant: "t".into(),
-            branch: "b".into(),
-            started_at: 0,
-            seconds: 1,
-            is_closed: false,
-            supervisor,
-        };
+        let (run, ids, mut file) = (of_one_second(), ["a.json".to_string()], None);
         write(&mut file, &runs.0.join(&ids[0]), &run).unwrap();
         runs.remove(&ids).unwrap();
         write(&mut file, &runs.0.join(&ids[0]), &Run { seconds: 2, ..run }).unwrap();
