@@ -56,7 +56,9 @@ fn page_reads_are_measured() {
     let cluster = Cluster::prepare("bench-pages");
     let arguments =
         ["--time", amount("1s", "30s"), "--size", amount("1M", "16M"), "--clients", "2", "--tenants", amount("1", "2")];
-    assert_eq!(rows(&report(&cluster, "pageserver", &arguments), "Page reads").len(), 10);
+    let report = report(&cluster, "pageserver", &arguments);
+    assert_eq!(rows(&report, "Page reads").len(), 11);
+    assert_eq!(rows(&report, "What a scrub adds to the p99").len(), 1);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use super::disk::Disk;
 use super::{MINUTE, assert_no_panic, commits_survive, log_of, wait_logged};
 use crate::crash::{assert_all_there, commits_during};
 use crate::durability::children;
+use ironpage_tests::s3::Server;
 use ironpage_tests::{Cluster, Outcome, Platform, Process, eventually, wait_until};
 use std::fs::OpenOptions;
 use std::process::{Child, Command, Stdio};
@@ -185,7 +186,10 @@ fn a_stop_warns_if_a_full_disk_costs_the_unlogged_tables() {
 
 #[test]
 fn branch_create_names_the_full_disk_of_a_pageserver_that_is_behind() {
-    let platform = Platform::up("full-branch", &[]);
+    // No layer is confirmed, so no eviction makes room.
+    let store = Server::start();
+    let options = [&store.arguments()[..], &["--bucket-grace".into(), "1h".into()]].concat();
+    let platform = Platform::up("full-branch", &Vec::from_iter(options.iter().map(String::as_str)));
     let (cluster, project) = (&platform.cluster, platform.project("shop"));
     cluster.must(&["down"]);
     let disk = Disk::under(&cluster.nth("pageserver", 0).data_dir, 400);
@@ -204,7 +208,12 @@ fn branch_create_names_the_full_disk_of_a_pageserver_that_is_behind() {
     let mut create = cluster.command(&["branch", "create", "dev", "--project", "shop"]);
     let mut create = create.stderr(std::fs::File::create(&said).unwrap()).spawn().unwrap();
     let names_disk = |text: &str| text.contains(disk.error()) || text.contains(disk.trouble());
-    wait_until("the command names the disk", MINUTE * 2 / 3, || names_disk(&log_of(&said)));
+    let began = std::time::Instant::now();
+    while !names_disk(&log_of(&said)) {
+        let ended = create.try_wait().unwrap();
+        assert!(ended.is_none() && began.elapsed() < MINUTE * 2 / 3, "the disk is not named ({ended:?}): {}", log_of(&said));
+        std::thread::sleep(MINUTE / 600);
+    }
     let refused = cluster.must_fail(1, &["branch", "create", "dev"]);
     assert!(names_disk(&refused), "{refused}");
     disk.free(&[small.pid()]);
