@@ -103,6 +103,21 @@ pub fn retire(cluster: &Cluster, path: &Path) -> Result<Vec<String>> {
     rewrite(&path, &keys).map(|()| old)
 }
 
+/// Refuses to stop pageservers that could not use the keys again. One that does not answer may need the restart.
+pub(crate) fn check_before_restart(cluster: &Cluster) -> Result<()> {
+    let refused = |why: String| Error::Refused(format!("nothing was restarted, because {why}"));
+    if let Some(path) = installed::bucket_location(cluster)?.and_then(|location| location.key_file) {
+        KeyFile::read(&path).map_err(|error| refused(format!("no pageserver starts without its key file: {error}")))?;
+    }
+    let mut tenants = bucket_status(cluster).into_iter().flat_map(|bucket| bucket.tenants);
+    tenants.find(|tenant| tenant.encryption.as_ref().is_some_and(|it| it.is_only_in_memory)).map_or(Ok(()), |tenant| {
+        let name = tenant.name;
+        Err(refused(format!(
+            "only the pageserver's memory has the data keys of tenant '{name}': `ironpage status` says what to do"
+        )))
+    })
+}
+
 /// The file that the settings name, unless `given` names another.
 pub fn key_file(cluster: &Cluster, given: Option<&Path>) -> Result<PathBuf> {
     given.map(PathBuf::from).or(installed::bucket_location(cluster)?.and_then(|location| location.key_file)).ok_or_else(|| {

@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::follow::{self, follower};
 use crate::pageserver::share_roster_or_warn;
 use crate::settings::bucket::BucketSettings;
-use crate::{bucket, control, endpoint, installed, managed, process_monitor, up};
+use crate::{bucket, control, encryption, endpoint, installed, managed, process_monitor, up};
 use ironpage_agent::machine::service::Service;
 use ironpage_agent::machine::settings::Machine;
 use ironpage_agent::machine::storage::daemons::Daemons;
@@ -59,6 +59,7 @@ pub fn restart(dir: &Path, client: &dyn ControlClient) -> Result<()> {
     }
     check_versions(&cluster)?;
     check_keys(&cluster.machine())?;
+    encryption::check_before_restart(&cluster)?;
     if let Some(own) = managed::plan(&cluster.machine()).ok().flatten().and_then(|plan| plan.sites.first()?.safekeeper) {
         check_copies(&cluster.machine(), NodeId(own.id))?;
     }

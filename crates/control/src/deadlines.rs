@@ -1,4 +1,4 @@
-//! Postpones purges and expiries after the tables were taken back to an earlier time.
+//! Postpones purges and expiries after a restore, which may have taken the tables back to an earlier time.
 //!
 //! The tables then have deadlines that somebody may have called off since, by an undelete for example. Such a deadline would destroy
 //! a project that is in use, and with it the backup of its latest state.
@@ -32,7 +32,7 @@ pub async fn wait_until_valid(app: &App) {
     }
 }
 
-/// A restore to an earlier time gives a branch a new timeline. It does not change an external database.
+/// A restore gives a branch a new timeline. It does not change an external database.
 async fn postpone_if_restored(app: &App) -> Result<()> {
     let branch = storage::ask_cluster(app, |api| api.find_branch(METADATA, storage::MAIN)).await?;
     let Some(timeline) = branch.map(|branch| branch.id.to_string()) else { return Ok(()) };

@@ -68,6 +68,9 @@ pub struct Encryption {
     pub wrapping_key: Option<String>,
     /// Whether that keyring is confirmed, and the earlier ones are deleted. No other wrapping key is needed then.
     pub is_confirmed: bool,
+    /// Whether the wrapping key is lost, so that only the running pageserver has the data keys.
+    #[serde(default)]
+    pub is_only_in_memory: bool,
     /// Each rotation adds one.
     pub data_keys: u64,
     /// Bytes of the objects from before the encryption that are still to be replaced. `None` until the objects are listed.

@@ -8,6 +8,7 @@ use crate::mirror::in_parallel;
 use crate::placement::secondary;
 use crate::planted::planted;
 use ironpage_bucket::Bytes;
+use ironpage_daemon::warn;
 use ironpage_io::fs;
 use ironpage_layout::bucket::{Entry, Item, LayerName};
 use ironpage_layout::layer::manifest::Manifest;
@@ -241,7 +242,8 @@ impl Layers<'_> {
         let Some(data_dir) = self.dir.parent() else { return false };
         let copy = secondary::path_of(data_dir, (self.contents.tenant, timeline), layer);
         let Ok(bytes) = fs::read(&copy).await else { return false };
-        if verify(&Bytes::from(bytes), LayerName::of(layer)).await.is_err() {
+        if let Err(why) = verify(&Bytes::from(bytes), LayerName::of(layer)).await {
+            warn!("{} is damaged ({why}), so the bucket's copy is used; the disk may be failing", copy.display());
             let _ = fs::remove_file(copy).await;
             return false;
         }

@@ -50,7 +50,7 @@ async fn check(branches: &Branches, timeline: &Rc<Timeline>, layer: &LayerRecord
     };
     let key = Item::layer(timeline.id(), layer).key(timeline.tenant());
     let copy = match store.bucket_config() {
-        Some(config) => Some((examine_object(&config.bucket, &key, LayerName::of(layer), layer.file_length).await, config.place)),
+        Some(config) => Some((examine_object(&config.bucket, &key, LayerName::of(layer), layer.file_length).await, config)),
         None => None,
     };
     let is_final = !matches!(copy, Some((Ok(Condition::Intact(_)) | Err(_), _)));
@@ -60,7 +60,9 @@ async fn check(branches: &Branches, timeline: &Rc<Timeline>, layer: &LayerRecord
             Ok(()) => return Some(Outcome::Repaired(format!("{file} was {why}, and is replaced with the bucket's copy"))),
             Err(error) => format!("Reads use the bucket's intact copy, which cannot be written to the disk yet: {error}"),
         },
-        Some((Ok(Condition::Damaged { .. }), Place::Elsewhere)) => format!("So is its object {key}. {WITHOUT_COPY}"),
+        Some((Ok(Condition::Damaged { .. }), config)) if config.place == Place::Elsewhere || config.bucket.encrypts() => {
+            format!("So is its object {key}. {WITHOUT_COPY}")
+        }
         Some((Ok(Condition::Damaged { .. }), _)) => format!("A bucket on the same disk only has a link to it. {WITHOUT_COPY}"),
         Some((Ok(Condition::Missing), _)) => format!("The bucket has no copy. {WITHOUT_COPY}"),
         Some((Err(error), _)) => format!("The repair waits for the bucket: {error}"),

@@ -59,6 +59,8 @@ struct Tenant {
     is_owned: Cell<bool>,
     /// When the source last unwrapped the keyrings, and its edition then.
     unwrapped: Cell<Option<(Instant, u64)>>,
+    /// Whether the source's last answer was that it lacks the key of the keyring in use.
+    is_only_in_memory: Cell<bool>,
     /// The last failure for lack of a key.
     lack: RefCell<Option<String>>,
     /// Why a keyring before the newest one could not be unwrapped.
@@ -73,7 +75,7 @@ impl Encryption {
     }
 
     fn tenant(&self, id: TenantId) -> Rc<Tenant> {
-        let (keys, unencrypted, is_owned, unwrapped, lack, still_wrapped, unknown_key) = Default::default();
+        let (keys, unencrypted, is_owned, unwrapped, is_only_in_memory, lack, still_wrapped, unknown_key) = Default::default();
         let new = || Tenant {
             id,
             keys,
@@ -82,6 +84,7 @@ impl Encryption {
             converting: Permits::new(1),
             is_owned,
             unwrapped,
+            is_only_in_memory,
             lack,
             still_wrapped,
             unknown_key,

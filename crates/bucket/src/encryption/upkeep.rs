@@ -48,6 +48,7 @@ impl Bucket {
         for wrapped in in_use {
             if let Err(failure) = self.source(tenant)?.unwrap(tenant.id, &wrapped).await {
                 tenant.unwrapped.set(None);
+                tenant.is_only_in_memory.update(|was| was || matches!(failure, Failure::NoKey(_)));
                 let or_rotate =
                     if self.source(tenant)?.expects(&wrapped.label) { ", or run `ironpage encryption rotate`" } else { "" };
                 let failure = match failure {
@@ -59,6 +60,7 @@ impl Bucket {
                 return Err(self.key_error(tenant, failure));
             }
         }
+        tenant.is_only_in_memory.set(false);
         Ok(())
     }
 
@@ -153,6 +155,7 @@ impl Bucket {
         Some(Encryption {
             wrapping_key: keys.newest_label().map(String::from),
             is_confirmed: keys.settled_label().is_some(),
+            is_only_in_memory: tenant.is_only_in_memory.get(),
             data_keys: keys.all_keys().len() as u64,
             unencrypted_bytes: tenant.unencrypted.borrow().as_ref().map(|objects| objects.bytes()),
         })

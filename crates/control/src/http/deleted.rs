@@ -157,7 +157,8 @@ async fn check_stored(call: &Call, branch: &rows::Branch) -> Result<()> {
     match storage::has_branch(&call.app, branch).await? {
         true => Ok(()),
         false => Err(Error::conflict(format!(
-            "the storage no longer has the data of branch {}. It may have been purged after the time to which the cluster was restored",
+            "the storage does not have the data of branch {}. If its recovery has not ended, `ironpage status` on the server says \
+             so. Otherwise it was purged after the time to which the cluster was restored",
             quoted(&branch.name)
         ))),
     }

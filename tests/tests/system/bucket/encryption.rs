@@ -350,14 +350,18 @@ fn a_lost_or_replaced_key_file_is_reported_and_changes_no_keyring() {
 
     fs::write(safe.file("key"), &fs::read(safe.file("saved")).unwrap()[..130]).unwrap();
     wait_for_problem(&cluster, "cut short");
+    assert_says(&cluster.must_fail(1, &["restart"]), "nothing was restarted");
     fs::copy(safe.file("other"), safe.file("key")).unwrap();
     wait_for_problem(&cluster, "lacks the line KEY=");
+    assert_says(&cluster.must_fail(1, &["restart"]), "only the pageserver's memory has the data keys");
     assert_says(&exits(1, cluster.command(&["scrub"])).concat(), "a restore would fail");
     let expected = load(&cluster);
     wait_confirmed(&cluster);
     assert!(objects_below(&store, &format!("tenants/{}/keys/", id_of(&cluster, "main"))) == keyrings);
     fs::copy(safe.file("saved"), safe.file("key")).unwrap();
     wait_settled(&cluster);
+    wait_until("no problem is left", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
+    cluster.must(&["restart"]);
 
     cluster.must(&["down"]);
     assert_says(
