@@ -1,10 +1,12 @@
 //! `ironpage encryption`: makes and changes the key file, which the pageservers follow, and shows how far they are.
 
 use crate::cluster::Cluster;
+use crate::daemons::ANSWER_TIMEOUT;
 use crate::error::{Error, Result};
 use crate::{bucket, installed};
 use ironpage_bucket::Bytes;
 use ironpage_bucket::owner::HEARTBEATS;
+use ironpage_endpoint::api::Api;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::progress;
@@ -109,13 +111,20 @@ pub(crate) fn check_before_restart(cluster: &Cluster) -> Result<()> {
     if let Some(path) = installed::bucket_location(cluster)?.and_then(|location| location.key_file) {
         KeyFile::read(&path).map_err(|error| refused(format!("no pageserver starts without its key file: {error}")))?;
     }
-    let mut tenants = bucket_status(cluster).into_iter().flat_map(|bucket| bucket.tenants);
-    tenants.find(|tenant| tenant.encryption.as_ref().is_some_and(|it| it.is_only_in_memory)).map_or(Ok(()), |tenant| {
-        let name = tenant.name;
-        Err(refused(format!(
-            "only the pageserver's memory has the data keys of tenant '{name}': `ironpage status` says what to do"
-        )))
-    })
+    keys_only_in_memory(cluster).map_or(Ok(()), |why| Err(refused(format!("{why}: `ironpage status` says what to do"))))
+}
+
+/// A stop is never refused, because a shutdown of the machine could not wait.
+pub fn warn_before_stop(cluster: &Cluster) {
+    if let Some(why) = keys_only_in_memory(cluster) {
+        progress::line(&format!("warning: {why}. After this stop, its objects are unreadable until its wrapping key is back"));
+    }
+}
+
+fn keys_only_in_memory(cluster: &Cluster) -> Option<String> {
+    let bucket = Api::with_patience(cluster.pageserver_http(), ANSWER_TIMEOUT).bucket().ok()??;
+    let tenant = bucket.tenants.into_iter().find(|tenant| tenant.encryption.as_ref().is_some_and(|it| it.is_only_in_memory))?;
+    Some(format!("only the pageserver's memory has the data keys of tenant '{}'", tenant.name))
 }
 
 /// The file that the settings name, unless `given` names another.

@@ -2,7 +2,7 @@
 
 use super::Row;
 use crate::app::App;
-use crate::error::{Result, found};
+use crate::error::{Error, Result, found};
 use crate::{definitions, storage};
 use ironpage_endpoint::api::Reach;
 use ironpage_storage_api::{BranchState, Kind};
@@ -41,11 +41,24 @@ pub async fn objects(app: &App, project_id: &str, ids: &[String]) -> Result<()> 
 }
 
 async fn tenant(app: &App, project_id: &str) -> Result<()> {
+    refuse_if_unrecovered(app, project_id).await?;
     let delete = storage::change(app, project_id, |api, tenant| match api.find_tenant(tenant)? {
         Some(there) if there.state != BranchState::Deleting => api.delete_tenant(tenant, Reach::Recursive),
         _ => Ok(()),
     });
     delete.await
+}
+
+/// A tenant whose key is missing has no known name, so the storage answers for its project as if that were deleted.
+async fn refuse_if_unrecovered(app: &App, project_id: &str) -> Result<()> {
+    let nameless = storage::ask(app, project_id, |api, tenant| {
+        let bucket = if api.find_tenant(tenant)?.is_none() { api.bucket()? } else { None };
+        Ok(bucket.into_iter().flat_map(|bucket| bucket.unrecovered).find(|it| it.name == it.id.to_string()))
+    });
+    nameless.await?.map_or(Ok(()), |tenant| {
+        let why = format!("tenant {} is not recovered, and may have this project's data", tenant.id);
+        Err(Error::unavailable(format!("{why}. `ironpage status` on the server says what to do")))
+    })
 }
 
 /// Returns whether any of the ids is a branch.
@@ -54,6 +67,7 @@ async fn branches(app: &App, project_id: &str, ids: &[String]) -> Result<bool> {
     let names: Vec<String> = app.db().await?.column(query, &[&ids]).await?;
     let has_any = !names.is_empty();
     for name in names {
+        refuse_if_unrecovered(app, project_id).await?;
         let delete = storage::change(app, project_id, move |api, tenant| {
             let Some(branch) = api.find_branch(tenant, &name)? else { return Ok(()) };
             // A killed read-only endpoint leaves its snapshot, which would prevent the deletion.

@@ -363,7 +363,11 @@ fn a_lost_or_replaced_key_file_is_reported_and_changes_no_keyring() {
     wait_until("no problem is left", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
     cluster.must(&["restart"]);
 
-    cluster.must(&["down"]);
+    wait_settled(&cluster);
+    fs::copy(safe.file("other"), safe.file("key")).unwrap();
+    wait_for_problem(&cluster, "lacks the line KEY=");
+    assert_says(&exits(0, cluster.command(&["down"])).concat(), "warning: only the pageserver's memory");
+    fs::copy(safe.file("saved"), safe.file("key")).unwrap();
     assert_says(
         &exits(1, starting(&cluster, &["up", "--detach"], &["--encryption-key", &safe.file("other")])).concat(),
         "encrypted with another key",

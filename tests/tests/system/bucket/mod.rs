@@ -50,14 +50,14 @@ impl Drop for Outside {
 }
 
 /// `up` or `restore` on the cluster's ports, without a keeper.
-fn starting(cluster: &Cluster, verb: &[&str], options: &[impl AsRef<str>]) -> Command {
+pub fn starting(cluster: &Cluster, verb: &[&str], options: &[impl AsRef<str>]) -> Command {
     let mut command = cluster.command(verb);
     command.args(["--no-restart", "--port-base", &cluster.port_base.to_string()]).args(options.iter().map(AsRef::as_ref));
     command
 }
 
 /// Runs a command that must exit with `code`. Returns its standard output and standard error.
-fn exits(code: i32, mut command: Command) -> [String; 2] {
+pub fn exits(code: i32, mut command: Command) -> [String; 2] {
     let Output { status, stdout, stderr } = command.output().unwrap();
     let said = [stdout, stderr].map(|bytes| String::from_utf8(bytes).unwrap());
     assert_eq!(status.code(), Some(code), "{command:?}: {}", said.concat());

@@ -1,8 +1,10 @@
 //! Deleted projects and branches: undelete, purge, and restores of the whole cluster.
 
 use super::{MINUTE, state};
-use crate::bucket::{assert_says, items, restore, wait_uploaded};
+use crate::bucket::encryption::{Safe, id_of};
+use crate::bucket::{assert_says, exits, items, restore, starting, wait_uploaded};
 use ironpage_tests::platform::text;
+use ironpage_tests::s3::Server;
 use ironpage_tests::{Cluster, Outcome, Platform, Project, eventually, wait_until};
 use serde_json::{Value, json};
 
@@ -275,4 +277,31 @@ fn a_restore_to_before_an_undelete_does_not_purge_what_is_in_use() {
     earlier.cluster.kill(&earlier.cluster.process("control", "control"));
     earlier.start();
     wait_until(&format!("it expires: {soon}"), MINUTE, || !is_branch_stored(&earlier, &preview));
+}
+
+#[test]
+fn a_restore_without_a_keyring_does_not_let_a_purge_leave_data_behind() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("purge-keyless"));
+    let safe = Safe::with_key(&cluster);
+    let options = safe.options(&store, "key");
+    let first = Platform::on(cluster, &Vec::from_iter(options.iter().map(String::as_str)));
+    let shop = first.project("shop");
+    let tenant = id_of(&first.cluster, id(&shop.path));
+    wait_uploaded(&first.cluster);
+    first.cluster.must(&["down"]);
+    let keys = store.objects().into_keys().filter(|key| key.starts_with(&format!("tenants/{tenant}/keys/")));
+    let keyrings = Vec::from_iter(keys.map(|key| (store.get(&key).unwrap(), key)));
+    keyrings.iter().for_each(|(_, key)| store.delete(key));
+
+    let cluster = Cluster::prepare("purge-keyless-new");
+    exits(1, starting(&cluster, &["restore", "--tls"], &options));
+    let said = exits(1, starting(&cluster, &["up", "--detach"], &["--control"])).concat();
+    let second = Platform { key: said.split_whitespace().find(|word| word.starts_with("ipk_")).unwrap().into(), cluster };
+    let (_, begun) = second.call("DELETE", &format!("{}?purge=true", shop.path), &NONE);
+    let operation = || second.get(&format!("/v1/operations/{}", text(&begun["operation"]["id"])));
+    wait_until("the purge says why it waits", MINUTE, || operation()["error"].to_string().contains("is not recovered"));
+    keyrings.into_iter().for_each(|(bytes, key)| store.put(&key, bytes));
+    second.cluster.must(&["tenant", "recover", &tenant]);
+    wait_until("the purge ends", 2 * MINUTE, || operation()["state"] == "succeeded");
+    assert!(!is_stored(&second, &shop));
 }
