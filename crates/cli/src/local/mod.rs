@@ -93,6 +93,8 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Keep { postgres_bindir } => process_monitor::run(dir, postgres_bindir.as_deref())?,
         Command::Down => {
             let (cluster, _lock) = Cluster::locked_with_daemons(dir)?;
+            // Only the warnings need the daemons' answers, so damaged credentials do not prevent a stop.
+            let _ = cluster.log_in();
             ironpage_cluster::encryption::warn_before_stop(&cluster);
             down::down(&cluster)?;
         }

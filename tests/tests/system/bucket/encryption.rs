@@ -363,11 +363,7 @@ fn a_lost_or_replaced_key_file_is_reported_and_changes_no_keyring() {
     wait_until("no problem is left", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
     cluster.must(&["restart"]);
 
-    wait_settled(&cluster);
-    fs::copy(safe.file("other"), safe.file("key")).unwrap();
-    wait_for_problem(&cluster, "lacks the line KEY=");
-    assert_says(&exits(0, cluster.command(&["down"])).concat(), "warning: only the pageserver's memory");
-    fs::copy(safe.file("saved"), safe.file("key")).unwrap();
+    cluster.must(&["down"]);
     assert_says(
         &exits(1, starting(&cluster, &["up", "--detach"], &["--encryption-key", &safe.file("other")])).concat(),
         "encrypted with another key",
@@ -449,4 +445,20 @@ fn a_tenant_without_keys_does_not_cost_others_their_evicted_layers_when_the_buck
     let (before, new) = (layers(), Outside::of(&cluster));
     assert_says(&cluster.must_fail(1, &["up", "--detach", "--bucket", &new.0, "--abandon-bucket"]), "no intact keyring");
     assert!(layers() > before);
+}
+
+#[test]
+fn a_stop_with_tls_warns_of_a_missing_key_but_not_of_uploads_that_have_caught_up() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("keys-down"));
+    let safe = Safe::with_key(&cluster);
+    cluster.must(&["encryption", "create-key", &safe.file("other"), "--save-to", &safe.file("other-saved")]);
+    up(&cluster, &[safe.options(&store, "key"), vec!["--tls".into()]].concat());
+    cluster.kill(&cluster.nth("pageserver", 0));
+    assert_says(&exits(0, cluster.command(&["down"])).concat(), "may lack commits");
+    cluster.start();
+    wait_settled(&cluster);
+    fs::copy(safe.file("other"), safe.file("key")).unwrap();
+    wait_for_problem(&cluster, "lacks the line KEY=");
+    let said = exits(0, cluster.command(&["down"])).concat();
+    assert!(said.contains("warning: only the pageserver's memory") && !said.contains("may lack commits"), "{said}");
 }
