@@ -134,10 +134,13 @@ lose_storage
 lose_host
 say "all machines are lost"
 eventually 90 is_uploaded
+secret_keys=$(on db2 tar -C /etc/ironpage -c authority/secret-keys | base64 -w0)
 new_machines db1 db2 db3
 follow Installation 1
 follow "Restore from the bucket"
+on db1 sh -c "echo $secret_keys | base64 -d | tar -C /etc/ironpage -x authority/secret-keys"
 wait_until_healthy
+eventually 30 on db3 ironpage psql --project shop -- -wc select
 expect 10 on db3 ironpage psql --project shop -- -Atc "select sum(t.\"?column?\") from t"
 check_ledger db1
 close_manual
