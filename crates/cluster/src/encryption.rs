@@ -157,7 +157,7 @@ pub fn status(cluster: &Cluster) -> Result<Status> {
     Ok(Status { key_file, wrapping_key, old_keys, tenants, pending, problems: bucket.problems })
 }
 
-/// Reads one object, and fails if its encryption shows damage. `key` may be spelled as the store lists it.
+/// Reads one object, and fails if its encryption, or a layer's checksums, show damage. `key` may be spelled as the store lists it.
 pub fn decrypt(location: &Location, key: &str) -> Result<Bytes> {
     let below = key.strip_prefix(&location.url).unwrap_or(key).trim_start_matches('/');
     let key = below.strip_suffix(ironpage_bucket::encryption::SUFFIX).unwrap_or(below);
@@ -167,7 +167,12 @@ pub fn decrypt(location: &Location, key: &str) -> Result<Bytes> {
         let bucket = location.open()?;
         let listed = bucket.list(key).await?.into_iter().find(|object| object.key == key).ok_or_else(missing)?;
         let read = bucket.get_authentic(key, listed.length).await?.ok_or_else(missing)?;
-        read.map_err(|_| Error::Refused(format!("{key} is damaged: `ironpage scrub` repairs it if a good copy exists")))
+        // An object that is not encrypted yet has no tags.
+        let is_intact = |bytes: &Bytes| {
+            bytes.len() as u64 == listed.length && (!key.ends_with(".layer") || ironpage_layout::layer::check(bytes).is_ok())
+        };
+        let damaged = || Error::Refused(format!("{key} is damaged: `ironpage scrub` repairs it if a good copy exists"));
+        read.ok().filter(is_intact).ok_or_else(damaged)
     })
 }
 

@@ -299,6 +299,26 @@ fn an_existing_bucket_is_encrypted_in_place_while_its_layers_are_only_there() {
 }
 
 #[test]
+fn a_damaged_layer_is_not_written_out_although_it_is_not_encrypted() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("plain-damage"));
+    let safe = Safe::with_key(&cluster);
+    up(&cluster, &[&store.arguments()[..], &["--bucket-grace", "1s"].map(String::from)].concat());
+    wait_confirmed(&cluster);
+    cluster.must(&["down"]);
+    let layer = largest(&store, ".layer");
+    let decrypt = |out: &str| {
+        let mut command = cluster.command(&["encryption", "decrypt", &layer, "--out", &safe.file(out)]);
+        command.args(store.arguments()).args(["--encryption-key", &safe.file("key")]);
+        command
+    };
+    exits(0, decrypt("good"));
+    assert_eq!(fs::read(safe.file("good")).ok(), store.get(&layer));
+    store.damage(&layer);
+    assert_says(&exits(1, decrypt("bad")).concat(), "is damaged");
+    assert!(!fs::exists(safe.file("bad")).unwrap());
+}
+
+#[test]
 fn a_pageserver_names_lost_keyrings_and_keeps_the_objects_until_they_are_back() {
     let (store, cluster) = (Server::start(), Cluster::prepare("lost-keyrings"));
     let safe = Safe::with_key(&cluster);
