@@ -8,6 +8,7 @@ use crate::branches::Branches;
 use crate::placement::step::Claim;
 use crate::timeline::Timeline;
 use ironpage_bucket::bundle::Bundle;
+use ironpage_daemon::warn;
 use ironpage_io::futures::race;
 use ironpage_layout::{Lsn, TenantId};
 use ironpage_map::PlacementNumber;
@@ -68,7 +69,14 @@ impl Mirrors {
         if mirror.bucket().encrypts() {
             // If a wrapping key is lost, only this process has the data keys.
             let check = async || Ok(mirror.bucket().scrub_keys(tenant, mirror.shared.config.grace).await.map(drop)?);
-            race(mirror.retry(Task::Keys, check), mirror.wait_until(|| mirror.is_fenced())).await;
+            let wait_for_keys = async {
+                mirror.shared.ownership.wait().await;
+                if mirror.attempt(Task::Keys, check()).await.is_none() {
+                    warn!("tenant {tenant} does not move until its keyrings can be unwrapped");
+                    mirror.retry(Task::Keys, check).await;
+                }
+            };
+            race(wait_for_keys, mirror.wait_until(|| mirror.is_fenced())).await;
         }
         let before = mirror.ask_for_inventory();
         let has_inventory = || mirror.tracker.borrow().complete().is_some_and(|facts| facts.sequence > before);

@@ -436,7 +436,9 @@ fn a_tenant_does_not_move_while_only_its_pageserver_has_its_keys() {
     wait_for_problem(&cluster, "lacks the line KEY=");
     std::thread::scope(|scope| {
         scope.spawn(|| move_to(&cluster, "main", 2));
-        std::thread::sleep(MINUTE / 6);
+        wait_until("the move waits for the key", MINUTE, || {
+            fs::read_to_string(cluster.dir.join("logs/pageserver-1.log")).unwrap().contains("does not move until its keyrings")
+        });
         let early = owner(&cluster, "main");
         fs::copy(safe.file("saved"), safe.file("key")).unwrap();
         assert_eq!(early, 1);
