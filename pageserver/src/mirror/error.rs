@@ -46,7 +46,7 @@ pub enum MirrorError {
     Taken { owner: Owner },
     #[error("the safekeepers know a later placement than number {} of this pageserver's cluster map", .0.0)]
     Reassigned(PlacementNumber),
-    #[error("it is not known whether this cluster still owns the bucket")]
+    #[error("the bucket cannot be reached, or lacks the object that names its owner: `ironpage status` shows the cause")]
     OwnerUnknown,
     #[error("{key}: {error}")]
     Inventory { key: String, error: InventoryError },

@@ -116,12 +116,12 @@ struct Above {
     base: Option<Rc<Timeline>>,
 }
 
-/// What happens if a timeline's head is in a layer that has no good copy.
+/// Whether a timeline still opens if the layer with its head is damaged, and has no good copy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnDamage {
-    /// For a timeline that is being imported or recovered.
+    /// The error goes to the caller. An import or a recovery must not add a timeline that cannot be read.
     Fail,
-    /// It is opened without its head, so that other timelines are served and the scrub can report and repair the file.
+    /// The timeline opens without its head, so that other timelines are served and the scrub can report and repair the file.
     Open,
 }
 

@@ -47,7 +47,7 @@ impl Timeline {
         self.stopped().or_else(|| self.waits.borrow().as_ref().map(|(_, why)| self.hindered("waits", why)))
     }
 
-    /// What a request that has waited in vain for WAL is told, if more is known than that the WAL is late.
+    /// Why ingest lags here or in an ancestor, if that is known. The error of a request that times out on WAL includes it.
     pub(super) fn delay(&self) -> Option<String> {
         let of = |timeline: &Timeline| timeline.waits.borrow().as_ref().map(|(_, why)| why.to_string());
         self.store.delay().map(|error| error.to_string()).or_else(|| of(self)).or_else(|| self.bases().find_map(|base| of(&base)))

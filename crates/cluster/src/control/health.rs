@@ -73,6 +73,6 @@ pub trait ControlClient {
     /// The names of all projects, by id.
     fn project_names(&self, login: &LocalLogin, patience: Duration) -> Result<BTreeMap<String, String>>;
 
-    /// What its settings warn of.
+    /// The control plane's warnings about its own settings, for `status`.
     fn warnings(&self, login: &LocalLogin, patience: Duration) -> Result<Vec<String>>;
 }
