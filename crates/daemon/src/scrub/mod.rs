@@ -102,6 +102,8 @@ pub struct Scrub {
     started: Instant,
     saved_at: Cell<Instant>,
     saving: Permits,
+    /// The file lacks findings, because it could not be written. See [`Scrub::marker`].
+    has_unsaved: Cell<bool>,
     /// Number of orders that have begun a pass. Each ends the pass before it.
     orders: Watch<u64>,
     suspects: RefCell<BTreeSet<String>>,
@@ -128,6 +130,7 @@ impl Scrub {
             started: now(),
             saved_at: Cell::new(now()),
             saving: Permits::new(1),
+            has_unsaved: Cell::new(false),
             orders: Watch::new(0),
             suspects: RefCell::default(),
             suspected: Notify::new(),
@@ -293,7 +296,7 @@ impl Scrub {
                 let (walk, before) = (Walk::of_recheck(self, names), self.saved.borrow().findings.clone());
                 offer_files(&walk).await;
                 walk.end();
-                if before != self.saved.borrow().findings {
+                if self.has_unsaved.get() || before != self.saved.borrow().findings {
                     self.save().await;
                 }
             } else if has_findings {
@@ -331,6 +334,11 @@ impl Scrub {
         // Earlier releases have saved the name only as the key.
         self.saved.borrow_mut().findings.iter_mut().for_each(|(name, finding)| finding.file.clone_from(name));
         self.saved.borrow_mut().running.take_if(|pass| !pass.is_ordered && self.pace.period.is_zero());
+        if fs::exists(self.marker()).await.unwrap_or(false) {
+            warn!("the scrub begins anew, because it could not save its findings before the last stop");
+            self.has_unsaved.set(true);
+            self.begin(Pass { is_ordered: true, ..Pass::default() });
+        }
         self.show_findings();
         self.is_loaded.set(true);
     }
@@ -340,9 +348,27 @@ impl Scrub {
         self.saved_at.set(now());
         let json = serde_json::json!(*self.saved.borrow()).to_string();
         // The daemon reports a full or broken disk anyway.
-        if let Err(error) = fs::write_atomic(&self.path, json.as_bytes()).await {
-            debug!("the position of the scrub is not saved: {error}");
+        match fs::write_atomic(&self.path, json.as_bytes()).await {
+            Ok(()) if self.has_unsaved.get() => {
+                self.has_unsaved.set(fs::remove_file(self.marker()).await.is_err_and(|it| !it.is_not_found()))
+            }
+            Ok(()) => {}
+            Err(error) if self.saved.borrow().findings.is_empty() => debug!("the position of the scrub is not saved: {error}"),
+            Err(error) => {
+                if !self.has_unsaved.replace(true) {
+                    warn!("the findings of the scrub are not saved: {error}");
+                }
+                let options = fs::Options { write: true, create: true, ..fs::Options::default() };
+                if let (Ok(_), Some(dir)) = (fs::File::open(self.marker(), options).await, self.path.parent()) {
+                    let _ = fs::sync_dir(dir).await;
+                }
+            }
         }
+    }
+
+    /// An empty file, for which a full disk still has room. It makes the next start find the unsaved damage again.
+    fn marker(&self) -> PathBuf {
+        self.path.with_extension("unsaved")
     }
 }
 

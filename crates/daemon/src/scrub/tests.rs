@@ -51,6 +51,10 @@ impl Daemon {
 
 /// One life of a daemon that makes a pass every day.
 fn live(disk: &Disk, test: impl AsyncFnOnce(&Daemon)) {
+    live_with(disk, Faults::default(), test);
+}
+
+fn live_with(disk: &Disk, faults: Faults, test: impl AsyncFnOnce(&Daemon)) {
     let main = || async {
         fs::create_dir_all("/data").await.unwrap();
         let daemon = Daemon {
@@ -61,7 +65,7 @@ fn live(disk: &Disk, test: impl AsyncFnOnce(&Daemon)) {
         };
         race(test(&daemon), daemon.scrub.run(async |walk| daemon.offer(walk).await)).await;
     };
-    run_on(Box::new(Simulator::new(1, disk.clone(), Faults::default())), main).unwrap();
+    run_on(Box::new(Simulator::new(1, disk.clone(), faults)), main).unwrap();
 }
 
 #[test]
@@ -123,6 +127,23 @@ fn damage_outlasts_a_restart_and_an_outage_until_its_file_is_intact_or_gone() {
         assert_eq!(daemon.checks_within(30 * MINUTE).await, "acd");
         assert_eq!(daemon.findings().await, (0, 0));
     });
+}
+
+#[test]
+fn damage_that_a_full_disk_could_not_record_is_found_again_after_a_restart() {
+    let disk = Disk::new();
+    live(&disk, async |_| sleep(120 * MINUTE).await);
+    live_with(&disk, Faults { disk_full: true, ..Faults::default() }, async |daemon| {
+        daemon.damage("b");
+        daemon.scrub.order().await;
+        sleep(30 * MINUTE).await;
+    });
+    live(&disk, async |daemon| {
+        daemon.damage("b");
+        sleep(MINUTE).await;
+        assert_eq!(daemon.findings().await, (1, 0));
+    });
+    live(&disk, async |daemon| assert_eq!(daemon.checks_within(10 * MINUTE).await, "b"));
 }
 
 #[test]
