@@ -4,13 +4,13 @@ use crate::cluster::Cluster;
 use crate::daemons::ANSWER_TIMEOUT;
 use crate::error::{Error, Result};
 use crate::{bucket, installed};
-use ironpage_bucket::Bytes;
+use ironpage_bucket::encryption::Authentic;
 use ironpage_bucket::owner::HEARTBEATS;
 use ironpage_endpoint::api::Api;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::progress;
-use ironpage_layout::bucket::Owner;
+use ironpage_layout::bucket::{Item, Name, Owner};
 use ironpage_s3::{KeyFile, Location};
 use ironpage_storage_api::bucket::{Encryption, Status as BucketStatus};
 use serde::Serialize;
@@ -65,7 +65,12 @@ pub fn create_key(path: &Path, saving: &Saving<'_>) -> Result<String> {
     let dir = path.parent().unwrap_or(&path);
     tempfile::tempfile_in(dir).at("create a file in", dir)?;
     save(&keys, &path, saving)?;
-    create(&path, &keys.secret_text())?;
+    let created = create(&path, keys.secret_text().as_bytes());
+    // The copy of a key that nothing uses would be in the way of the next attempt.
+    if let (Saving::File(copy), false) = (saving, created.is_ok() || path.exists()) {
+        let _ = fs::remove_file(copy);
+    }
+    created?;
     Ok(keys.label())
 }
 
@@ -108,17 +113,27 @@ pub fn retire(cluster: &Cluster, path: &Path) -> Result<Vec<String>> {
 /// Refuses to stop pageservers that could not use the keys again. One that does not answer may need the restart.
 pub(crate) fn check_before_restart(cluster: &Cluster) -> Result<()> {
     let refused = |why: String| Error::Refused(format!("nothing was restarted, because {why}"));
-    if let Some(path) = installed::bucket_location(cluster)?.and_then(|location| location.key_file) {
-        KeyFile::read(&path).map_err(|error| refused(format!("no pageserver starts without its key file: {error}")))?;
+    if let Some(why) = unusable_key_file(cluster)? {
+        return Err(refused(why));
     }
     keys_only_in_memory(cluster).map_or(Ok(()), |why| Err(refused(format!("{why}: `ironpage status` says what to do"))))
 }
 
 /// A stop is never refused, because a shutdown of the machine could not wait.
 pub fn warn_before_stop(cluster: &Cluster) {
+    if let Ok(Some(why)) = unusable_key_file(cluster) {
+        progress::line(&format!("warning: {why}. Put the saved copy back before the next start"));
+    }
     if let Some(why) = keys_only_in_memory(cluster) {
         progress::line(&format!("warning: {why}. After this stop, its objects are unreadable until its wrapping key is back"));
     }
+}
+
+fn unusable_key_file(cluster: &Cluster) -> Result<Option<String>> {
+    let path = installed::bucket_location(cluster)?.and_then(|location| location.key_file);
+    Ok(path
+        .and_then(|path| KeyFile::read(&path).err())
+        .map(|error| format!("no pageserver starts without its key file: {error}")))
 }
 
 fn keys_only_in_memory(cluster: &Cluster) -> Option<String> {
@@ -157,23 +172,41 @@ pub fn status(cluster: &Cluster) -> Result<Status> {
     Ok(Status { key_file, wrapping_key, old_keys, tenants, pending, problems: bucket.problems })
 }
 
-/// Reads one object, and fails if its encryption, or a layer's checksums, show damage. `key` may be spelled as the store lists it.
-pub fn decrypt(location: &Location, key: &str) -> Result<Bytes> {
+/// Writes one object to the new file `out`. Fails if its encryption, or a layer's checksums, show damage. `key` may be spelled as the
+/// store lists it.
+pub fn decrypt(location: &Location, key: &str, out: &Path) -> Result<()> {
     let below = key.strip_prefix(&location.url).unwrap_or(key).trim_start_matches('/');
     let key = below.strip_suffix(ironpage_bucket::encryption::SUFFIX).unwrap_or(below);
     let missing =
         || Error::Refused(format!("{} has no object {key}: give a name like tenants/TENANT/TIMELINE/wal/SEGMENT", location.url));
-    bucket::run(async {
+    let out = std::path::absolute(out).at("find", out)?;
+    if let Some(dir) = enclosing(&out, is_bucket) {
+        return Err(Error::Refused(format!("{} is a bucket, which must get no plaintext: choose another place", dir.display())));
+    }
+    let bytes = bucket::run(async {
         let bucket = location.open()?;
         let listed = bucket.list(key).await?.into_iter().find(|object| object.key == key).ok_or_else(missing)?;
-        let read = bucket.get_authentic(key, listed.length).await?.ok_or_else(missing)?;
-        // An object that is not encrypted yet has no tags.
-        let is_intact = |bytes: &Bytes| {
-            bytes.len() as u64 == listed.length && (!key.ends_with(".layer") || ironpage_layout::layer::check(bytes).is_ok())
-        };
-        let damaged = || Error::Refused(format!("{key} is damaged: `ironpage scrub` repairs it if a good copy exists"));
-        read.ok().filter(is_intact).ok_or_else(damaged)
-    })
+        match bucket.get_authentic(key, listed.length).await?.ok_or_else(missing)? {
+            Authentic::Decrypted(bytes) => Ok(bytes),
+            Authentic::Unencrypted(bytes) if seems_intact(key, &bytes, listed.length) => {
+                progress::line(&format!(
+                    "warning: {key} is not encrypted, so damage may go unnoticed: `ironpage scrub` checks it"
+                ));
+                Ok(bytes)
+            }
+            _ => Err(Error::Refused(format!("{key} is damaged: `ironpage scrub` repairs it if a good copy exists"))),
+        }
+    })?;
+    create(&out, &bytes)
+}
+
+fn seems_intact(key: &str, bytes: &[u8], listed_length: u64) -> bool {
+    bytes.len() as u64 == listed_length
+        && match Name::parse(key).map(|name| name.item) {
+            Some(Item::Layer(..)) => ironpage_layout::layer::check(bytes).is_ok(),
+            Some(Item::Wal(_, piece)) => piece.length() == listed_length,
+            _ => true,
+        }
 }
 
 pub fn location(cluster: &Cluster) -> Result<Location> {
@@ -231,7 +264,7 @@ fn save(keys: &KeyFile, original: &Path, saving: &Saving<'_>) -> Result<()> {
         )));
     }
     refuse_beside_data(&copy)?;
-    create(&copy, &keys.secret_text())?;
+    create(&copy, keys.secret_text().as_bytes())?;
     if KeyFile::read(&copy)? != *keys {
         return Err(Error::Refused(format!("{} does not have what was written to it: choose another disk", copy.display())));
     }
@@ -246,10 +279,17 @@ fn place(path: &Path) -> Option<PathBuf> {
     Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
 }
 
+fn is_bucket(dir: &Path) -> bool {
+    [Owner::PREFIX, HEARTBEATS].iter().all(|it| dir.join(it).is_dir())
+}
+
+/// The nearest directory above `path` that is `such`.
+fn enclosing(path: &Path, such: impl Fn(&Path) -> bool) -> Option<PathBuf> {
+    place(path)?.ancestors().skip(1).find(|dir| such(dir)).map(Path::to_path_buf)
+}
+
 fn refuse_beside_data(path: &Path) -> Result<()> {
-    let is_unfit =
-        |dir: &&Path| dir.join("cluster.json").is_file() || [Owner::PREFIX, HEARTBEATS].iter().all(|it| dir.join(it).is_dir());
-    if let Some(dir) = place(path).iter().flat_map(|path| path.ancestors().skip(1)).find(is_unfit) {
+    if let Some(dir) = enclosing(path, |dir| dir.join("cluster.json").is_file() || is_bucket(dir)) {
         return Err(Error::Refused(format!(
             "{} is a cluster's directory or a bucket, whose readers must not get the key: choose another place",
             dir.display()
@@ -258,12 +298,9 @@ fn refuse_beside_data(path: &Path) -> Result<()> {
     Ok(())
 }
 
-fn create(path: &Path, text: &str) -> Result<()> {
+fn create(path: &Path, bytes: &[u8]) -> Result<()> {
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(path).at("create", path)?;
-    file.write_all(text.as_bytes())
-        .and_then(|()| file.sync_all())
-        .inspect_err(|_| drop(fs::remove_file(path)))
-        .at("write", path)?;
+    file.write_all(bytes).and_then(|()| file.sync_all()).inspect_err(|_| drop(fs::remove_file(path))).at("write", path)?;
     Ok(files::sync_parent(path)?)
 }
 

@@ -18,6 +18,7 @@ mod upkeep;
 pub use inspector::Inspector;
 pub use keyring::keyrings_of;
 pub use master_key::MasterKey;
+pub use requests::Authentic;
 pub use source::{Current, KeySource, Occasion, Wrapped};
 
 use crate::{Bucket, Error, Failure};

@@ -43,6 +43,14 @@ pub(super) fn marks_deletion(key: &str, bytes: &[u8]) -> bool {
         && Inventory::decode(bytes).is_ok_and(|inventory| inventory.records.is_empty())
 }
 
+/// What its encryption says about an object.
+pub enum Authentic {
+    Decrypted(Bytes),
+    /// Nothing vouches for these bytes.
+    Unencrypted(Bytes),
+    Damaged,
+}
+
 impl Bucket {
     /// It is no error if a [`Put::New`] finds an object, because an earlier attempt may have stored it. Only reading it back tells.
     pub async fn put(&self, key: &str, bytes: Bytes, how: Put) -> Result<(), Error> {
@@ -107,14 +115,14 @@ impl Bucket {
         Ok(Some(plain.slice(start..plain.len().min(start.saturating_add(wanted)))))
     }
 
-    /// Reads a whole object, for a caller without checks of its own. The inner error says that its encryption shows damage.
-    pub async fn get_authentic(&self, key: &str, length: u64) -> Result<Option<Result<Bytes, Bytes>>, Error> {
+    /// Reads a whole object, for a caller without checks of its own.
+    pub async fn get_authentic(&self, key: &str, length: u64) -> Result<Option<Authentic>, Error> {
         if let Some(tenant) = tenant_of(key)
             && let Some(read) = self.get_chunks(&self.encryption().tenant(tenant), key, None, length).await?
         {
-            return Ok(Some(read));
+            return Ok(Some(read.map_or(Authentic::Damaged, Authentic::Decrypted)));
         }
-        Ok(self.get_raw(key, None, length).await?.map(Ok))
+        Ok(self.get_raw(key, None, length).await?.map(Authentic::Unencrypted))
     }
 
     /// Decrypts the chunks that have `range`. The inner error has what is left of damaged ones.

@@ -6,10 +6,7 @@ use crate::output::{self, Format};
 use ironpage_cluster::bucket::options::StoreOptions;
 use ironpage_cluster::cluster::Cluster;
 use ironpage_cluster::encryption::{self, Saving, Status, Tenant};
-use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::progress;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -60,9 +57,7 @@ pub fn run(dir: &Path, command: &Command) -> Result<ExitCode> {
                 None => encryption::location(&Cluster::open(dir)?)?,
             };
             location.key_file = key.encryption_key.clone().or(location.key_file);
-            let bytes = encryption::decrypt(&location, object)?;
-            let file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(out);
-            file.and_then(|mut file| file.write_all(&bytes)).at("write", out)?;
+            encryption::decrypt(&location, object, out)?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -311,7 +311,7 @@ fn a_damaged_layer_is_not_written_out_although_it_is_not_encrypted() {
         command.args(store.arguments()).args(["--encryption-key", &safe.file("key")]);
         command
     };
-    exits(0, decrypt("good"));
+    assert_says(&exits(0, decrypt("good")).concat(), "is not encrypted");
     assert_eq!(fs::read(safe.file("good")).ok(), store.get(&layer));
     store.damage(&layer);
     assert_says(&exits(1, decrypt("bad")).concat(), "is damaged");
@@ -483,4 +483,8 @@ fn a_stop_with_tls_warns_of_a_missing_key_but_not_of_uploads_that_have_caught_up
     wait_for_problem(&cluster, "lacks the line KEY=");
     let said = exits(0, cluster.command(&["down"])).concat();
     assert!(said.contains("warning: only the pageserver's memory") && !said.contains("may lack commits"), "{said}");
+    fs::copy(safe.file("saved"), safe.file("key")).unwrap();
+    cluster.start();
+    fs::remove_file(safe.file("key")).unwrap();
+    assert_says(&exits(0, cluster.command(&["down"])).concat(), "warning: no pageserver starts without its key file");
 }
