@@ -64,6 +64,9 @@ const WAIT_OUT_MAX: Duration = Duration::from_secs(30);
 /// Time after which the log says again that ingest is still waiting.
 const REMINDER: Duration = Duration::from_secs(300);
 
+/// Pause before WAL is read again that is damaged in all its copies. The scrub or an operator may have repaired one.
+const DAMAGED_PAUSE: Duration = Duration::from_secs(10);
+
 const ARCHIVE_WANTED: &str = "the bucket may have had more WAL than the safekeepers";
 
 /// Why the receiver changes to another safekeeper.
@@ -87,8 +90,9 @@ pub async fn run(timeline: Rc<Timeline>, safekeepers: impl Fn() -> Vec<Address>)
 }
 
 async fn feed(timeline: Rc<Timeline>, present: impl Fn() -> Vec<Address>) {
+    let stream = timeline.wal_stream();
     let mut receiver =
-        Receiver { stream: timeline.wal_stream(), timeline, safekeepers: Vec::new(), chosen: 0, refused: BTreeSet::new() };
+        Receiver { stream, timeline, safekeepers: Vec::new(), chosen: 0, refused: BTreeSet::new(), stopped_at: None };
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let mut failures = 0;
     // Number of safekeepers in a row that did not know the timeline.
@@ -129,13 +133,20 @@ async fn feed(timeline: Rc<Timeline>, present: impl Fn() -> Vec<Address>) {
             Ok(Left::Failed(why)) => debug!("timeline {}: {why}; trying the next safekeeper", receiver.timeline.id()),
             Ok(Left::BadWal(error)) if receiver.refused.len() < receiver.safekeepers.len() => {
                 let (id, safekeeper) = (receiver.timeline.id(), &receiver.safekeepers[receiver.chosen]);
-                warn!(
-                    "timeline {id}: safekeeper {safekeeper}: {error}. If ingest continues from another safekeeper, this one has \
-                     damaged WAL: check its disk, and run `ironpage scrub`"
-                );
+                if receiver.stopped_at.is_none() {
+                    warn!(
+                        "timeline {id}: safekeeper {safekeeper}: {error}. If ingest continues from another safekeeper, this one \
+                         has damaged WAL: check its disk, and run `ironpage scrub`"
+                    );
+                }
                 receiver.stream.rewind();
             }
-            Ok(Left::BadWal(error)) | Err(error) => {
+            Ok(Left::BadWal(damage)) => {
+                if let Err(error) = receiver.pass_damage(&damage).await {
+                    return receiver.timeline.stop(&error);
+                }
+            }
+            Err(error) => {
                 receiver.timeline.stop(&error);
                 return;
             }
@@ -167,6 +178,8 @@ struct Receiver {
     /// Safekeepers whose WAL was refused since the last ingested record. While the others are away, a safekeeper with a damaged
     /// disk is asked again and again, but it must count only once.
     refused: BTreeSet<usize>,
+    /// Where ingest has stopped because no copy of the next record is intact.
+    stopped_at: Option<Lsn>,
 }
 
 impl Receiver {
@@ -292,6 +305,24 @@ impl Receiver {
         Ok(Left::Failed(why))
     }
 
+    /// Takes WAL that is damaged on every safekeeper from the bucket. If that lacks it too, ingest stops until a copy is repaired.
+    async fn pass_damage(&mut self, damage: &IngestStop) -> Result<(), IngestStop> {
+        self.stream.rewind();
+        let before = self.stream.record_end();
+        self.follow_archive(damage.to_string()).await?;
+        if self.stream.record_end() > before {
+            let id = self.timeline.id();
+            warn!("timeline {id}: the WAL after {before} is damaged on every safekeeper, and was read from the bucket: {damage}");
+        } else {
+            if self.stopped_at.replace(before).is_none() {
+                self.timeline.stop(damage);
+            }
+            sleep(DAMAGED_PAUSE).await;
+        }
+        self.refused.clear();
+        Ok(())
+    }
+
     /// Feeds the new part of a chunk to the stream, and ingests the records that are now complete. After an error that may pass,
     /// it tries again for as long as necessary, because nothing else would restart ingest.
     async fn take(&mut self, begin: Lsn, mut bytes: Vec<u8>) -> Result<(), IngestStop> {
@@ -312,6 +343,9 @@ impl Receiver {
                 }
                 done => {
                     self.timeline.goes_on();
+                    if self.stopped_at.take_if(|lsn| self.timeline.store().last_record_lsn() > *lsn).is_some() {
+                        self.timeline.resume();
+                    }
                     if said.is_some() && done.is_ok() {
                         info!("timeline {}: ingest goes on", self.timeline.id());
                     }

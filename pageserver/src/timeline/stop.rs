@@ -1,7 +1,7 @@
 //! Records why ingest does not continue, for endpoints and for the status.
 
 use super::{IngestStop, Stopped, Timeline};
-use ironpage_daemon::error;
+use ironpage_daemon::{error, info};
 use ironpage_io::time::now;
 use ironpage_layout::wire::ErrorCode;
 use std::time::Duration;
@@ -16,7 +16,7 @@ impl Timeline {
         self.stopped.borrow().clone()
     }
 
-    /// Stops ingest for good. Pages up to here are still served, but waits for later WAL fail.
+    /// Records that ingest has stopped. Pages up to here are still served, but waits for later WAL fail.
     pub fn stop(&self, why: &IngestStop) {
         if self.deleted.get() {
             return;
@@ -25,6 +25,12 @@ impl Timeline {
         error!("timeline {}: {}", self.id(), stopped.why);
         *self.stopped.borrow_mut() = Some(stopped);
         self.moved.notify_all();
+    }
+
+    /// Takes back [`Timeline::stop`], once the record that was damaged has been ingested.
+    pub fn resume(&self) {
+        *self.stopped.borrow_mut() = None;
+        info!("timeline {}: ingest goes on, because it has found an intact copy of the WAL", self.id());
     }
 
     /// Records that ingest waits because of `why`, and tries again. [`Timeline::goes_on`] ends this.

@@ -2,8 +2,10 @@
 
 use super::*;
 use crate::bad_input::wait_logged;
+use crate::branch_starts::start_again;
 use crate::bucket::trimming::{wait_trimmed, write_until_trimmed};
 use crate::bucket::wait_for_problem;
+use crate::collection::Load;
 
 #[test]
 fn a_safekeeper_does_not_leave_unless_another_one_has_each_segment_intact() {
@@ -150,4 +152,41 @@ fn a_file_is_not_evicted_while_its_object_waits_for_a_repair() {
     assert!(store.get(key) == Some(good));
     cluster.set_and_restart(&[]);
     assert_eq!(cluster.sql(query), expected);
+}
+
+#[test]
+fn ingest_gets_past_wal_that_is_damaged_on_every_safekeeper() {
+    let store = Server::start();
+    let cluster = up_on(&store, "scrub-ingest", Duration::from_secs(3600));
+    let (expected, closed) = (load(&cluster, 500), switch_wal(&cluster));
+    cluster.wait_safekeepers_level(MINUTE);
+    wait_confirmed(&cluster);
+    cluster.must(&["endpoint", "stop", "main"]);
+    let segment = |number| files_in(&cluster.nth("safekeeper", number).data_dir).into_iter().find(|file| file.ends_with(&closed));
+    let copies = [0, 1, 2].map(|number| segment(number).unwrap());
+    let offset = fs::read(&copies[0]).unwrap().iter().rposition(|byte| *byte != 0).unwrap() - 1000;
+    copies.iter().for_each(|file| invert(file, offset as u64));
+    let ingest_again = || {
+        let pageserver = cluster.nth("pageserver", 0);
+        let mut command = cluster.command_of(&pageserver);
+        cluster.kill(&pageserver);
+        Load(start_again(&mut command, &pageserver))
+    };
+    let assert_rows = || {
+        cluster.must(&["endpoint", "start", "main"]);
+        assert_eq!(cluster.sql(ALL_ROWS), expected);
+        cluster.must(&["endpoint", "stop", "main"]);
+    };
+
+    let _first = ingest_again();
+    assert_rows();
+    wait_logged(&cluster.nth("pageserver", 0), &["is damaged on every safekeeper, and was read from the bucket"]);
+
+    // Without a good copy it stops, and goes on by itself once there is one.
+    invert_object(&store, &newest(&store, &closed), offset);
+    let _second = ingest_again();
+    wait_for_problem(&cluster, "ingest stopped at");
+    invert(&copies[1], offset as u64);
+    wait_logged(&cluster.nth("pageserver", 0), &["it has found an intact copy of the WAL"]);
+    assert_rows();
 }
