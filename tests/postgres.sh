@@ -4,7 +4,7 @@
 #   tests/postgres.sh has MAJOR         succeeds if this machine has the version, or can get it
 #   tests/postgres.sh bindir MAJOR      prints the directory with its programs; unpacks them first, unless the system has that version
 #   tests/postgres.sh sources MAJOR     prints the directory with Debian's sources of that version; downloads them first
-#   tests/postgres.sh extensions MAJOR  adds pgvector and pg_cron to the version; the system's own needs root
+#   tests/postgres.sh extensions MAJOR  adds pgvector, pg_cron and wal2json to the version; the system's own needs root
 #
 # Most builds come from later releases of Debian, and need the C library of those. So each is unpacked together with the libraries
 # of its release, and its programs are pointed at them. JIT compilation is left out, because LLVM is larger than all the rest.
@@ -53,7 +53,7 @@ unpack() {
     local lib=$root/usr/lib/$(uname -m)-linux-gnu
     local loader=$(echo "$lib"/ld-linux*.so.*)
     # DT_RPATH, unlike DT_RUNPATH, also applies to what libraries and extensions load (ld.so(8)).
-    for program in "usr/lib/postgresql/$major/bin/"* "usr/lib/postgresql/$major/lib/pgxs/src/test/regress/pg_regress"; do
+    for program in "usr/lib/postgresql/$major/bin/"* "usr/lib/postgresql/$major/lib/pgxs/src/test/"{regress,isolation}/*; do
         [ "$(head -c 2 "$program")" != '#!' ] || continue
         "$loader" --library-path "$lib" usr/bin/patchelf --set-interpreter "$loader" --force-rpath --set-rpath "$lib" "$program"
     done
@@ -91,7 +91,7 @@ build_extension() {
 
 # extensions PG_CONFIG. The packages are only unpacked, because apt could upgrade the server with them.
 extensions() {
-    local to=$root packages=("postgresql-$major-cron") package
+    local to=$root packages=("postgresql-$major-"{cron,wal2json}) package
     [[ $1 = "$root"/* ]] || to=
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
@@ -103,6 +103,7 @@ extensions() {
     fi
     if [ "$major" = 16 ]; then
         build_extension "$1" pg-cron
+        build_extension "$1" wal2json
         return
     fi
     apt_get download "${packages[@]}" || die "cannot download ${packages[*]}"

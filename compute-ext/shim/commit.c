@@ -38,6 +38,7 @@
 #include "proposer.h"
 #include "replication/logicalworker.h"
 #include "replication/syncrep.h"
+#include "replication/walsender.h"
 #include "storage/latch.h"
 #include "tcop/dest.h"
 #include "tcop/pquery.h"
@@ -229,6 +230,27 @@ ironpage_commit_wait(XLogRecPtr record)
 	}
 	ConditionVariableCancelSleep();
 	RESUME_INTERRUPTS();
+}
+
+void
+ironpage_quorum_wait(XLogRecPtr lsn)
+{
+	if (pg_atomic_read_u64(&ironpage_shared->commit_lsn) >= lsn)
+		return;
+	while (pg_atomic_read_u64(&ironpage_shared->commit_lsn) < lsn)
+		/* A walsender does not look at its socket meanwhile, and would keep its slot from the client's next connection. */
+		if (ConditionVariableTimedSleep(&ironpage_shared->commit_moved, 1000, WAIT_EVENT_SYNC_REP) && am_walsender)
+			ironpage_check_contact();
+	ConditionVariableCancelSleep();
+}
+
+void
+ironpage_quorum_wait_for_all(void)
+{
+	XLogRecPtr	end = ironpage_insert_record_end();
+
+	XLogFlush(end);
+	ironpage_quorum_wait(end);
 }
 
 void

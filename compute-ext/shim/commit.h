@@ -16,6 +16,12 @@ extern void ironpage_commit_wait(XLogRecPtr record);
 /* The same for the last record this process inserted. */
 extern void ironpage_commit_wait_last(void);
 
+/* Waits until a quorum has the flushed WAL before `lsn`. A cancel or a termination may end this wait with an error. */
+extern void ironpage_quorum_wait(XLogRecPtr lsn);
+
+/* The same for all WAL that is inserted so far, committed or not. */
+extern void ironpage_quorum_wait_for_all(void);
+
 /* Makes the current transaction's commit wait whatever synchronous_commit is, like ForceSyncCommit (access/transam/xact.c). */
 extern void ironpage_commit_force(void);
 

@@ -17,6 +17,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "access/xlog.h"
 #include "miscadmin.h"
 #include "postmaster/interrupt.h"
 #include "storage/fd.h"
@@ -275,7 +276,7 @@ receive(IronpageReply *reply, TimestampTz deadline)
 		if (result == 0)
 		{
 			server.taken = reply->taken;
-			if (reply->request_id != 0)
+			if (reply->request_id != 0 && (reply->kind != REPLY_WAL || (reply->lsn + reply->count) % wal_segment_size == 0))
 				server.unanswered--;
 			/* Only a new connection can show a renewed token. */
 			if (reply->kind == REPLY_ERROR && reply->code == ERROR_DENIED)
@@ -533,6 +534,12 @@ ironpage_connection_pages(const IronpageReply *reply)
 		.pages = (const char *) server.bytes + reply->pages_at, .crcs = server.bytes + reply->pages_at - 4 * reply->count,
 		.count = reply->count, .lsn = reply->lsn, .relation_blocks = reply->relation_blocks, .slow_down = reply->slow_down != 0
 	};
+}
+
+const uint8 *
+ironpage_connection_wal(const IronpageReply *reply)
+{
+	return server.bytes + reply->pages_at;
 }
 
 uint64

@@ -43,7 +43,8 @@ enum
 	REPLY_WELCOME = 1,
 	REPLY_PAGES = 2,
 	REPLY_INGEST = 3,
-	REPLY_ERROR = 4
+	REPLY_ERROR = 4,
+	REPLY_WAL = 5
 };
 
 extern int	ironpage_rs_encode_get_pages(uint64 request_id, uint8 flags, uint64 term, const IronpageKey *key, uint32 count,
@@ -51,6 +52,7 @@ extern int	ironpage_rs_encode_get_pages(uint64 request_id, uint8 flags, uint64 t
 										 uint32 room);
 extern int	ironpage_rs_encode_ingest_status(uint64 request_id, uint64 term, uint64 wait_for, uint32 wait_ms_max, uint8 *out,
 											 uint32 room);
+extern int	ironpage_rs_encode_get_wal(uint64 request_id, uint64 term, uint64 begin, uint32 wait_ms_max, uint8 *out, uint32 room);
 
 /* Returns the id for the next request. It may close the connection. */
 extern uint64 ironpage_connection_next_id(uint64 statement);
@@ -69,6 +71,9 @@ extern bool ironpage_connection_receive(IronpageReply *reply, TimestampTz deadli
 
 /* The pages of the last reply. */
 extern IronpageFetched ironpage_connection_pages(const IronpageReply *reply);
+
+/* The bytes of the last reply, if that is a part of a WAL segment. */
+extern const uint8 *ironpage_connection_wal(const IronpageReply *reply);
 
 extern const char *ironpage_connection_trouble(void);
 
@@ -89,6 +94,9 @@ extern void ironpage_detour_substitute(char address[IRONPAGE_ADDRESS_SIZE]);
 
 /* pages.c: returns the length of the request, or a negative number if it cannot be encoded. */
 extern int	ironpage_encode_request(uint64 id, const IronpageKey *key, uint32 count, XLogRecPtr not_modified_since, uint8 *request);
+
+/* pages.c: writes the segment of committed WAL that starts at `begin` into a file. May raise an error. */
+extern void ironpage_fetch_wal(XLogRecPtr begin, int fd);
 
 /* ahead.c: takes a reply that nobody waits for. `reading` is as for ironpage_ahead_receive(). */
 extern void ironpage_ahead_take(const IronpageReply *reply, const IronpageKey *reading);

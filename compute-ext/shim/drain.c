@@ -9,6 +9,7 @@
 #include "proposer.h"
 
 #include <fcntl.h>
+#include <signal.h>
 #include <unistd.h>
 
 #include "miscadmin.h"
@@ -39,24 +40,27 @@ ironpage_postmaster_stops(void)
 	return stops;
 }
 
-/* The walproposer poses as a walsender, and utility.c refuses all others. */
+/* The walproposer poses as a walsender, and gives up its entry when it ends. */
 bool
 ironpage_walproposer_is_there(void)
 {
 	for (int i = 0; i < max_wal_senders; i++)
-		if (WalSndCtl->walsnds[i].pid != 0)
+		if (WalSndCtl->walsnds[i].pid != 0 && WalSndCtl->walsnds[i].pid == ironpage_shared->walproposer_pid)
 			return true;
 	return false;
 }
 
-/* Returns whether the process is a walsender, as the walproposer is. Nobody waits for walsenders: they end last. */
-static bool
-is_walsender(int pid)
+/* Postgres ends walsenders last. But their slots must be saved while WAL still reaches the safekeepers. */
+static void
+end_subscribers(void)
 {
 	for (int i = 0; i < max_wal_senders; i++)
-		if (WalSndCtl->walsnds[i].pid == pid)
-			return true;
-	return false;
+	{
+		int			pid = WalSndCtl->walsnds[i].pid;
+
+		if (pid != 0 && pid != MyProcPid)
+			kill(pid, SIGTERM);
+	}
 }
 
 bool
@@ -70,7 +74,7 @@ ironpage_others_ended(void)
 		/* proc->pid remains when a process has ended, but ProcKill (storage/lmgr/proc.c) gives up the latch. */
 		int			pid = proc->procLatch.owner_pid;
 
-		if (pid != 0 && pid != MyProcPid && &proc->procLatch != janitor && !is_walsender(pid))
+		if (pid != 0 && pid != MyProcPid && &proc->procLatch != janitor && pid != ironpage_shared->walproposer_pid)
 			return false;
 	}
 	return true;
@@ -87,6 +91,7 @@ ironpage_drain_begins(void)
 		ShutdownRequestPending = false;
 		return false;
 	}
+	end_subscribers();
 	return ironpage_others_ended();
 }
 

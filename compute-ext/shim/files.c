@@ -7,6 +7,8 @@
  *
  * The pageserver accepts such messages only from a process without a database, because SQL never runs in one. So this
  * worker must not connect to a database.
+ *
+ * The same worker looks after logical replication slots, which are files of the branch too (slots.c).
  */
 #include "ironpage.h"
 
@@ -16,12 +18,11 @@
 #include "postmaster/bgworker.h"
 #include "postmaster/interrupt.h"
 #include "proposer.h"
+#include "replication.h"
 #include "replication/message.h"
 #include "storage/ipc.h"
+#include "utils/guc.h"
 #include "utils/wait_event.h"
-
-/* MESSAGE_PREFIX in ../../layout/src/file/change.rs. */
-#define MESSAGE_PREFIX "ironpage.file"
 
 #define NAP_MS 1000
 #define NAP_AT_END_MS 10
@@ -57,12 +58,24 @@ tell_branch(BranchFiles *files, bool last)
 
 	check(ironpage_rs_files_look(files, last));
 	while (check(ironpage_rs_files_next(files, &message, &length)) > 0)
-		end = ironpage_log_message(MESSAGE_PREFIX, (const char *) message, length);
+		end = ironpage_log_message(IRONPAGE_FILE_PREFIX, (const char *) message, length);
 	/* This worker commits nothing. Without this flush, the message would wait for another process's commit. */
 	if (end != InvalidXLogRecPtr)
 		XLogFlush(end);
 	while (check(ironpage_rs_files_warning(files, warning, sizeof(warning))) > 0)
 		ereport(WARNING, (errmsg("%s", (char *) warning)));
+}
+
+static void
+watch_slots(void)
+{
+	if (ConfigReloadPending)
+	{
+		ConfigReloadPending = false;
+		ProcessConfigFile(PGC_SIGHUP);
+	}
+	ironpage_slots_watch();
+	ironpage_old_wal_trim();
 }
 
 void
@@ -72,7 +85,7 @@ ironpage_files_main(Datum argument)
 	uint8		why[512] = "";
 	int			looks_at_marker = 0;
 
-	pqsignal(SIGHUP, SIG_IGN);
+	pqsignal(SIGHUP, SignalHandlerForConfigReload);
 	pqsignal(SIGTERM, SignalHandlerForShutdownRequest);
 	BackgroundWorkerUnblockSignals();
 
@@ -113,8 +126,11 @@ ironpage_files_main(Datum argument)
 			if (marker_waits && ++looks_at_marker == 2)
 				ironpage_subscriptions_marker_saved();
 		}
+		if (wal_level == WAL_LEVEL_LOGICAL && !ShutdownRequestPending)
+			watch_slots();
 		if (is_last)
 		{
+			ironpage_slots_save();
 			ironpage_sequences_log();
 			proc_exit(0);
 		}

@@ -5,6 +5,7 @@
 #include "monitor.h"
 #include "owner.h"
 #include "pool.h"
+#include "replication.h"
 
 #include <fcntl.h>
 #include <limits.h>
@@ -199,6 +200,7 @@ shmem_startup(void)
 	LWLockRelease(AddinShmemInitLock);
 	ironpage_locks = GetNamedLWLockTranche("ironpage_cache");
 	ironpage_waits_startup();
+	ironpage_replication_startup();
 
 	ironpage_cache_create();
 	ironpage_forks_load();
@@ -220,6 +222,7 @@ _PG_init(void)
 	define_settings();
 	ironpage_settings_define();
 	ironpage_owner_define_settings();
+	ironpage_slots_define_settings();
 	ironpage_report_init();
 	ironpage_statement_init();
 	ironpage_libraries_init();
@@ -243,6 +246,7 @@ _PG_init(void)
 	ironpage_files_register();
 	ironpage_subscriptions_register();
 	ironpage_commit_init();
+	ironpage_replication_init();
 	ironpage_owner_init();
 	ironpage_utility_init();
 	ironpage_images_init();

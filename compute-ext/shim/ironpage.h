@@ -199,6 +199,7 @@ typedef struct IronpageShared
 	Oid			recent_databases[IRONPAGE_RECENT_DATABASES];	/* the latest first */
 
 	/* Below: maintained by the walproposer (walproposer.c). */
+	volatile int walproposer_pid;	/* of the latest one; 0 until the first has its slot */
 	pg_atomic_uint64 quorum_contact_us; /* ironpage_now_us() when a quorum was last heard from */
 	ConditionVariable commit_moved; /* broadcast when commit_lsn grows */
 	pg_atomic_uint64 lease_until_us;	/* no other primary commits before this time */
@@ -377,7 +378,8 @@ extern void ironpage_cache_throttle(void);
 extern void ironpage_janitor_register(void);
 extern PGDLLEXPORT void ironpage_janitor_main(Datum arg);
 
-/* files.c */
+/* files.c. The prefix is MESSAGE_PREFIX in ../../layout/src/file/change.rs. */
+#define IRONPAGE_FILE_PREFIX "ironpage.file"
 extern void ironpage_files_register(void);
 
 /* Returns once a quorum has the present contents of the branch's files. May raise an error. */

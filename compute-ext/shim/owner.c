@@ -54,7 +54,7 @@ static bool
 is_itself_privileged(Oid role)
 {
 	if (role >= FirstNormalObjectId)
-		return superuser_arg(role) || has_rolreplication(role);
+		return superuser_arg(role);
 	for (int i = 0; i < lengthof(harmless_roles); i++)
 		if (strcmp(GetUserNameFromId(role, false), harmless_roles[i]) == 0)
 			return false;
@@ -89,7 +89,7 @@ ironpage_refuse_privileged(Oid role, const char *action)
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 				 errmsg("permission denied to %s role \"%s\"", action, GetUserNameFromId(role, false)),
-				 errdetail("That role has access to the server's files, programs or replication slots."),
+				 errdetail("That role has access to the server's files or programs."),
 				 superuser_arg(role) && !ironpage_replace_superusers ?
 				 errhint("To load a dump that names superusers, set ironpage.replace_superusers to on.") : 0));
 }

@@ -34,7 +34,7 @@ extern void ironpage_owner_init(void);
 extern void ironpage_owner_preload(void);
 extern bool ironpage_is_owner(Oid role);
 
-/* Whether the role is, or can become, a superuser or a role that reaches files, programs or replication slots. */
+/* Whether the role is, or can become, a superuser or a role that reaches files or programs. */
 extern bool ironpage_is_privileged(Oid role);
 extern void ironpage_refuse_privileged(Oid role, const char *action);
 

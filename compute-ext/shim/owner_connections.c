@@ -6,6 +6,7 @@
  * loads (imports.c).
  */
 #include "owner.h"
+#include "replication.h"
 
 #include <dlfcn.h>
 
@@ -268,8 +269,10 @@ poll_subscriber(void *connection)
 static void *
 our_dlopen(const char *path, int flags)
 {
-	void	   *library = dlopen(path, flags);
+	void	   *library;
 
+	ironpage_decoding_check_plugin();
+	library = dlopen(path, flags);
 	if (library == NULL || path == NULL)
 		return library;
 	if (dlsym(library, "PQconninfoParse") == NULL)

@@ -150,7 +150,7 @@ refuse_privileged_job(void)
 		ereport(FATAL,
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 				 errmsg("permission denied to run a job as role \"%s\"", GetUserNameFromId(GetAuthenticatedUserId(), false)),
-				 errdetail("That role has access to the server's files, programs or replication slots.")));
+				 errdetail("That role has access to the server's files or programs.")));
 }
 
 static void

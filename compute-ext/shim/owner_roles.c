@@ -95,8 +95,9 @@ check_options(const char *role, List *options)
 	{
 		DefElem    *option = lfirst_node(DefElem, cell);
 		const char *name = option->defname;
+		/* In a dump, REPLICATION was mostly meant for standbys. Here it would let the role read all changes of a database. */
 		const char *attribute = strcmp(name, "superuser") == 0 ? "SUPERUSER" :
-			strcmp(name, "isreplication") == 0 ? "REPLICATION" : NULL;
+			strcmp(name, "isreplication") == 0 && ironpage_replace_superusers ? "REPLICATION" : NULL;
 
 		if (attribute != NULL && boolVal(option->arg))
 		{
@@ -288,7 +289,7 @@ check_grant(GrantRoleStmt *grant)
 			foreach(member, grant->grantee_roles)
 				ereport(WARNING,
 						(errmsg("role \"%s\" does not become a member of role \"%s\"", get_rolespec_name(lfirst(member)), name),
-						 errdetail("That role has access to the server's files, programs or replication slots.")));
+						 errdetail("That role has access to the server's files or programs.")));
 			grant->granted_roles = foreach_delete_current(grant->granted_roles, cell);
 		}
 		else

@@ -8,6 +8,9 @@
 #include "connection.h"
 #include "monitor.h"
 
+#include <unistd.h>
+
+#include "access/xlog.h"
 #include "miscadmin.h"
 #include "storage/ipc.h"
 
@@ -19,6 +22,8 @@
 #define EXIT_PATIENCE_MS	2000
 /* How long the janitor waits for a status, which the pageserver sends without waiting for WAL. */
 #define STATUS_TIMEOUT_MS	2000
+/* The pageserver may have to download a segment of WAL, after those that others have asked for. */
+#define WAL_TIMEOUT_MS		60000
 
 /*
  * Sends one request and receives its reply. Replies to other requests may come first. If the exchange fails, returns
@@ -50,6 +55,7 @@ typedef struct Patience
 	TimestampTz complained;
 } Patience;
 
+/* `key` is NULL in a wait for WAL. */
 static void
 wait_for_better_times(Patience *patience, const IronpageKey *key, const char *trouble)
 {
@@ -77,6 +83,7 @@ wait_for_better_times(Patience *patience, const IronpageKey *key, const char *tr
 	{
 		ereport(LOG,
 				(errmsg("waiting for the pageserver at %s: %s", ironpage_connection_address(), trouble),
+				 key == NULL ? errdetail("It was asked for WAL for logical decoding.") :
 				 errdetail("It was asked for block %u of relation %u/%u/%u fork %u, %ld ms ago.%s", key->block, key->tablespace,
 						   key->database, key->relation, key->fork,
 						   TimestampDifferenceMilliseconds(patience->since, now), ironpage_statement_mention())));
@@ -171,6 +178,58 @@ ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_sin
 							 ironpage_statement_mention())
 				 : errdetail("It was asked for its newest state, at least %X/%X.%s", LSN_FORMAT_ARGS(not_modified_since),
 							 ironpage_statement_mention())));
+	}
+}
+
+/* Receives the parts of a segment. If that fails, `reply` has the server's answer, or is empty if there was none. */
+static bool
+receive_wal(uint64 id, XLogRecPtr begin, int fd, IronpageReply *reply)
+{
+	TimestampTz deadline = TimestampTzPlusMilliseconds(GetCurrentTimestamp(), WAL_TIMEOUT_MS);
+
+	for (XLogRecPtr next = begin; next < begin + wal_segment_size;)
+	{
+		*reply = (IronpageReply) {0};
+		if (!ironpage_connection_receive(reply, deadline))
+			return false;
+		/* A pageserver that does not know the request answers without an id. */
+		if (reply->request_id != id && reply->request_id != 0)
+		{
+			ironpage_ahead_take(reply, NULL);
+			continue;
+		}
+		if (reply->kind != REPLY_WAL || reply->lsn != next)
+			return false;
+		errno = ENOSPC;
+		if (pwrite(fd, ironpage_connection_wal(reply), reply->count, next - begin) != reply->count)
+			ereport(ERROR, (errcode_for_file_access(), errmsg("could not write WAL from the pageserver to a temporary file: %m")));
+		next += reply->count;
+	}
+	return true;
+}
+
+void
+ironpage_fetch_wal(XLogRecPtr begin, int fd)
+{
+	Patience	patience = {0};
+
+	for (;;)
+	{
+		uint8		request[128];
+		IronpageReply reply = {0};
+		uint64		id = ironpage_connection_next_id(0);
+		int			length = ironpage_rs_encode_get_wal(id, pg_atomic_read_u64(&ironpage_shared->term), begin, SERVER_WAIT_MS,
+														request, sizeof(request));
+
+		if (ironpage_connection_send(request, length, ANSWER_TIMEOUT_MS) && receive_wal(id, begin, fd, &reply))
+			return;
+		if (reply.kind != 0 && !reply.retryable)
+			ereport(ERROR,
+					(errcode(ERRCODE_IO_ERROR),
+					 errmsg("could not read the WAL segment at %X/%X from the pageserver at %s: %s", LSN_FORMAT_ARGS(begin),
+							ironpage_connection_address(), reply.kind == REPLY_ERROR ? reply.message : "it sent an unexpected answer"),
+					 reply.request_id == 0 ? errhint("The pageserver is of an earlier release than this endpoint: upgrade it.") : 0));
+		wait_for_better_times(&patience, NULL, reply.kind != 0 ? reply.message : ironpage_connection_trouble());
 	}
 }
 

@@ -13,41 +13,25 @@
  */
 #include "ironpage.h"
 
-#include "access/xlog.h"
 #include "commit.h"
 #include "fmgr.h"
 #include "replication/walreceiver.h"
-#include "utils/wait_event.h"
-
-#define NAP_MS 1000
 
 /* Calls through `stock` need parentheses, because walreceiver.h has macros with the names of its members. */
 static const WalReceiverFunctionsType *stock;
 static WalReceiverFunctionsType gated;
 
-/* A cancel or a termination may end this wait with an error. The message is then not sent. */
-static void
-wait_for_quorum(void)
-{
-	XLogRecPtr	end = ironpage_insert_record_end();
-
-	XLogFlush(end);
-	while (pg_atomic_read_u64(&ironpage_shared->commit_lsn) < end)
-		(void) ConditionVariableTimedSleep(&ironpage_shared->commit_moved, NAP_MS, WAIT_EVENT_SYNC_REP);
-	ConditionVariableCancelSleep();
-}
-
 static void
 gated_send(WalReceiverConn *connection, const char *message, int length)
 {
-	wait_for_quorum();
+	ironpage_quorum_wait_for_all();
 	(stock->walrcv_send) (connection, message, length);
 }
 
 static WalRcvExecResult *
 gated_exec(WalReceiverConn *connection, const char *command, const int columns, const Oid *types)
 {
-	wait_for_quorum();
+	ironpage_quorum_wait_for_all();
 	return (stock->walrcv_exec) (connection, command, columns, types);
 }
 
@@ -62,6 +46,6 @@ ironpage_publisher_gate(void)
 	gated = *stock;
 	gated.walrcv_send = gated_send;
 	gated.walrcv_exec = gated_exec;
-	ironpage_gate_slot_changes(&gated, wait_for_quorum);
+	ironpage_gate_slot_changes(&gated, ironpage_quorum_wait_for_all);
 	WalReceiverFunctions = &gated;
 }

@@ -14,6 +14,7 @@
 #include "miscadmin.h"
 #include "nodes/parsenodes.h"
 #include "postmaster/postmaster.h"
+#include "replication/slot.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/guc_tables.h"
@@ -29,7 +30,6 @@ static const char *const fixed_settings[] = {
 	"restart_after_crash",
 	"max_slot_wal_keep_size",
 	"max_replication_slots",
-	"wal_level",
 	"max_wal_senders",
 	"archive_mode",
 	"data_sync_retry",
@@ -41,6 +41,7 @@ static const char *const passed_on_settings[] = {
 	"shared_preload_libraries",
 	"track_commit_timestamp",
 	"max_prepared_transactions",
+	"wal_level",
 	NULL
 };
 
@@ -87,6 +88,20 @@ has_value(const struct config_generic *variable, const char *value)
 	return strcmp(value, GetConfigOptionResetString(variable->name)) == 0;
 }
 
+static void
+check_wal_level(const char *value)
+{
+	if (pg_strcasecmp(value, "minimal") == 0)
+		ereport(ERROR,
+				(errcode(ERRCODE_CANT_CHANGE_RUNTIME_PARAM),
+				 errmsg("\"wal_level\" cannot be changed to minimal on an Ironpage endpoint"),
+				 errdetail("With that value new relations are written without WAL, and pages come from WAL alone.")));
+	if (pg_strcasecmp(value, "logical") != 0 && ReplicationSlotsComputeLogicalRestartLSN() != InvalidXLogRecPtr)
+		ereport(WARNING,
+				(errmsg("\"wal_level\" stays logical while the branch has logical replication slots"),
+				 errhint("Drop them with pg_drop_replication_slot() before you restart the endpoint.")));
+}
+
 void
 ironpage_settings_check_alter_system(VariableSetStmt *set)
 {
@@ -96,6 +111,8 @@ ironpage_settings_check_alter_system(VariableSetStmt *set)
 	/* Postgres refuses a role without the right in its own words. */
 	if (set->kind != VAR_SET_VALUE || pg_parameter_aclcheck(set->name, GetUserId(), ACL_ALTER_SYSTEM) != ACLCHECK_OK)
 		return;
+	if (pg_strcasecmp(set->name, "wal_level") == 0)
+		check_wal_level(ExtractSetVariableArgs(set));
 	variable = ironpage_find_variable(set->name);
 	if (variable == NULL || variable->reset_source != PGC_S_ARGV || is_among(set->name, passed_on_settings) ||
 		has_value(variable, ExtractSetVariableArgs(set)))

@@ -1,6 +1,5 @@
 /*
- * utility.c: changes or refuses commands that would bypass the pageserver or the safekeepers, and refuses replication
- * connections.
+ * utility.c: changes or refuses commands that would bypass the pageserver or the safekeepers.
  */
 #include "forks.h"
 
@@ -21,7 +20,7 @@
 #include "owner.h"
 #include "pool.h"
 #include "postmaster/bgwriter.h"
-#include "replication/walsender.h"
+#include "replication.h"
 #include "storage/lmgr.h"
 #include "tcop/pquery.h"
 #include "tcop/utility.h"
@@ -363,26 +362,16 @@ subtransaction_event(SubXactEvent event, SubTransactionId id, SubTransactionId p
 		note_dropped(InvalidOid);
 }
 
-/*
- * Refuses replication connections. A physical copy of this endpoint would have holes, and WAL beyond what is committed.
- * A logical copy could be ahead of what survives a crash. The startup packet sets `am_walsender`, before
- * authentication.
- */
 static void
 client_authentication(struct Port *port, int status)
 {
 	if (previous_client_authentication)
 		previous_client_authentication(port, status);
-	if (am_walsender)
-		ereport(FATAL,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("Ironpage endpoints accept no replication connections"),
-				 errdetail("The local files hold only part of the pages, and local WAL may run ahead of what a quorum has."),
-				 errhint("To copy the data, use pg_dump or \"ironpage export\".")));
 	if (strcmp(ironpage_session_role(), ironpage_administrator) == 0)
 		ironpage_shield_session();
 	if (status != STATUS_OK)
 		return;
+	ironpage_replication_admit();
 	ironpage_followed_wait();
 	ironpage_adoption_wait();
 	ironpage_pool_authenticated();

@@ -9,6 +9,7 @@
 #include "replication/walreceiver.h"
 #include "replication/walsender_private.h"
 #include "storage/bufmgr.h"
+#include "storage/proc.h"
 #include "utils/guc.h"
 #if PG_VERSION_NUM >= 180000
 #include "port/pg_iovec.h"
@@ -324,6 +325,16 @@ ironpage_wake_at_flush(void)
 {
 #if PG_VERSION_NUM >= 160000
 	ConditionVariablePrepareToSleep(&WalSndCtl->wal_flush_cv);
+#endif
+}
+
+void
+ironpage_take_walsender_proc(void)
+{
+#if PG_VERSION_NUM < 160000
+	ProcGlobal->walsenderFreeProcs = (PGPROC *) ProcGlobal->walsenderFreeProcs->links.next;
+#else
+	(void) dlist_pop_head_node(&ProcGlobal->walsenderFreeProcs);
 #endif
 }
 

@@ -63,6 +63,9 @@ typedef PGAlignedBlock PGIOAlignedBlock;
 #define ironpage_may_execute(function, role) (pg_proc_aclcheck(function, role, ACL_EXECUTE) == ACLCHECK_OK)
 #define ironpage_grant_role(parse, grant)	GrantRole(grant)
 
+#define ironpage_is_slot_lost(data)			((data)->invalidated_at != InvalidXLogRecPtr && (data)->restart_lsn == InvalidXLogRecPtr)
+#define ironpage_invalidate_slots_before(segment) InvalidateObsoleteReplicationSlots(segment)
+
 #define IRONPAGE_CREATEROLE_IS_UNLIMITED	true
 #define IRONPAGE_USERS_CAN_SUBSCRIBE		false
 
@@ -92,6 +95,10 @@ extern void mdzeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, 
 #define ironpage_may_execute(function, role) (object_aclcheck(ProcedureRelationId, function, role, ACL_EXECUTE) == ACLCHECK_OK)
 #define ironpage_grant_role(parse, grant)	GrantRole(parse, grant)
 
+#define ironpage_is_slot_lost(data)			((data)->invalidated != RS_INVAL_NONE)
+#define ironpage_invalidate_slots_before(segment) \
+	InvalidateObsoleteReplicationSlots(RS_INVAL_WAL_REMOVED, segment, InvalidOid, InvalidTransactionId)
+
 #define IRONPAGE_CREATEROLE_IS_UNLIMITED	false
 #define IRONPAGE_USERS_CAN_SUBSCRIBE		true
 
@@ -117,6 +124,7 @@ typedef void *IronpageReadPage;
 #define ironpage_lxid_of(proc)				((proc)->lxid)
 #define ironpage_create_wait_set(events)	CreateWaitEventSet(TopMemoryContext, events)
 #define ironpage_create_slot(name)			ReplicationSlotCreate(name, false, RS_PERSISTENT, false)
+#define ironpage_save_dirty_slots()			CheckPointReplicationSlots()
 #define ironpage_log_message(prefix, bytes, length) LogLogicalMessage(prefix, bytes, length, false)
 
 /* md.c moves one block at a time. version.c builds the later functions from that. */
@@ -134,6 +142,7 @@ extern void mdwritev(SMgrRelation reln, ForkNumber fork, BlockNumber first, cons
 /* No resource owner frees the set. */
 #define ironpage_create_wait_set(events)	CreateWaitEventSet(NULL, events)
 #define ironpage_create_slot(name)			ReplicationSlotCreate(name, false, RS_PERSISTENT, false, false, false)
+#define ironpage_save_dirty_slots()			CheckPointReplicationSlots(false)
 #define ironpage_log_message(prefix, bytes, length) LogLogicalMessage(prefix, bytes, length, false, false)
 
 #define IRONPAGE_NO_WAL_SOURCE_MESSAGE "specified neither \"primary_conninfo\" nor \"restore_command\""
@@ -204,6 +213,9 @@ extern void ironpage_abort_reads(void);
  * and look at the flush position once more afterwards.
  */
 extern void ironpage_wake_at_flush(void);
+
+/* Takes one PGPROC off the list for walsenders, for good. Call it in the postmaster. */
+extern void ironpage_take_walsender_proc(void);
 
 /* Makes commands that change a slot at a publisher call `before` first. */
 struct WalReceiverFunctionsType;

@@ -26,6 +26,7 @@
 #include "postmaster/bgworker.h"
 #include "postmaster/interrupt.h"
 #include "postmaster/postmaster.h"
+#include "replication.h"
 #include "replication/slot.h"
 #include "replication/syncrep.h"
 #include "replication/walsender.h"
@@ -36,7 +37,6 @@
 #include "utils/guc.h"
 #include "utils/timestamp.h"
 
-#define SLOT_NAME "ironpage"
 #define SLOT_STEP (1024 * 1024) /* bytes by which restart_lsn moves */
 #define WAL_CHUNK_MAX (1024 * 1024)
 #define STALL_MS 1000			/* time without a quorum after which the supervisor is told */
@@ -429,12 +429,12 @@ become_walsender(void)
 	XLogRecPtr	commit_lsn = pg_atomic_read_u64(&ironpage_shared->commit_lsn);
 
 	am_walsender = true;
-	SetConfigOption("application_name", "walproposer", PGC_USERSET, PGC_S_OVERRIDE);
+	SetConfigOption("application_name", IRONPAGE_PROPOSER_NAME, PGC_USERSET, PGC_S_OVERRIDE);
 	InitWalSender();
 
-	if (SearchNamedReplicationSlot(SLOT_NAME, true) == NULL)
+	if (SearchNamedReplicationSlot(IRONPAGE_PROPOSER_SLOT, true) == NULL)
 	{
-		ironpage_create_slot(SLOT_NAME);
+		ironpage_create_slot(IRONPAGE_PROPOSER_SLOT);
 		SpinLockAcquire(&MyReplicationSlot->mutex);
 		MyReplicationSlot->data.restart_lsn = ironpage_ticket.start_lsn;
 		SpinLockRelease(&MyReplicationSlot->mutex);
@@ -443,7 +443,8 @@ become_walsender(void)
 		ReplicationSlotSave();
 	}
 	else
-		ironpage_acquire_slot(SLOT_NAME);
+		ironpage_acquire_slot(IRONPAGE_PROPOSER_SLOT);
+	ironpage_shared->walproposer_pid = MyProcPid;
 
 	SyncRepInitConfig();
 	WalSndSetState(WALSNDSTATE_STREAMING);

@@ -2,8 +2,8 @@
 //!
 //! `cache` is the map of the blocks that the local files hold, in memory that all processes share. `pins` decides which
 //! of them must stay. `pages` encodes and decodes the page protocol. `proposer` sends WAL to the safekeepers, after
-//! `wal_check` has seen it. `files` finds changes among the files that belong to the branch. `tunnel` encrypts the
-//! connections. `digest` names the prepared statements of pooled sessions.
+//! `wal_check` has seen it. `files` finds changes among the files that belong to the branch, and `slots` stores
+//! replication slots as such files. `tunnel` encrypts the connections. `digest` names the prepared statements of pooled sessions.
 //!
 //! Invariant: nothing here calls Postgres, and no panic unwinds into it. Exported functions that can panic go through
 //! [`guard`].
@@ -14,6 +14,7 @@ pub mod files;
 pub mod pages;
 pub mod pins;
 pub mod proposer;
+pub mod slots;
 pub mod tunnel;
 pub mod wal_check;
 

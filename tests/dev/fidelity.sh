@@ -30,7 +30,7 @@ fidelity() {
             PG_REGRESS_DIR=$suite IRONPAGE_REDO_DOC=$PWD/docs/internals/redo.md main_major=$major run_tests ci all --ignored --nocapture \
                 native::native_redo_is_the_stock_one_at_length || status=1
         else
-            PG_REGRESS_DIR=$suite main_major=$major run_tests ci all --ignored --nocapture regression:: || status=1
+            PG_REGRESS_DIR=$suite main_major=$major run_tests ci all --ignored --nocapture regression:: logical::suites:: || status=1
         fi
     done
     return $status

@@ -21,13 +21,14 @@ prepare_tests() {
     rm -f "$test_log" target/test-times.tsv
 }
 
-# The tests of a project's owner need pgvector and pg_cron, on the versions that tests/postgres.sh knows.
+# The tests need pgvector, pg_cron and wal2json, on the versions that tests/postgres.sh knows.
 test_extensions() {
     local major extensions
     for major in "${!pg_configs[@]}"; do
         extensions=$("${pg_configs[$major]}" --sharedir)/extension
-        [ ! -e "$extensions/vector.control" ] || [ ! -e "$extensions/pg_cron.control" ] || continue
-        [ "${pg_configs[$major]}" = "$(tests/postgres.sh bindir "$major")/pg_config" ] || die "install pgvector and pg_cron for ${pg_configs[$major]}"
+        [ ! -e "$extensions/vector.control" ] || [ ! -e "$extensions/pg_cron.control" ] ||
+            [ ! -e "$("${pg_configs[$major]}" --pkglibdir)/wal2json.so" ] || continue
+        [ "${pg_configs[$major]}" = "$(tests/postgres.sh bindir "$major")/pg_config" ] || die "install pgvector, pg_cron and wal2json for ${pg_configs[$major]}"
         need dpkg-source:dpkg-dev
         if [ -w "$extensions" ]; then tests/postgres.sh extensions "$major"; else as_root tests/postgres.sh extensions "$major"; fi
     done

@@ -3,7 +3,7 @@
 use ironpage_layout::id::{TenantId, Term, TimelineId};
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::wire::hello::{Hello, HelloReply, Role};
-use ironpage_layout::wire::pages::{Class, GetPages, IngestStatus, IngestStatusReply, Pages, WriteLimit};
+use ironpage_layout::wire::pages::{Class, GetPages, GetWal, IngestStatus, IngestStatusReply, Pages, WalPart, WriteLimit};
 use ironpage_layout::wire::statement::StatementId;
 use ironpage_layout::wire::{ErrorCode, HEADER_SIZE, Kind, RemoteError, WireError, encode_frame, split_unchecked_frame};
 use zerocopy::little_endian::{U32, U64};
@@ -14,6 +14,8 @@ use crate::cache::BlockKey;
 pub const RUN_MAX: u32 = 32;
 /// Room for any reply to such a request, and for the longest error message.
 pub const REPLY_BYTES_MAX: usize = HEADER_SIZE + size_of::<Pages>() + RUN_MAX as usize * (4 + PAGE_SIZE);
+
+const _: () = assert!(HEADER_SIZE + size_of::<WalPart>() + WalPart::BYTES_MAX <= REPLY_BYTES_MAX);
 
 /// A reply, checked.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,6 +34,10 @@ pub enum Reply<'a> {
         /// Why ingest cannot take the next record; empty if it can.
         stopped: &'a str,
         limit: Option<WriteLimit<'a>>,
+    },
+    Wal {
+        begin: u64,
+        bytes: &'a [u8],
     },
     Error(RemoteError),
 }
@@ -105,6 +111,13 @@ pub fn encode_ingest_status(request_id: u64, term: Term, wait_for: u64, wait_ms_
     out
 }
 
+pub fn encode_get_wal(request_id: u64, term: Term, begin: u64, wait_ms_max: u32) -> Vec<u8> {
+    let request = GetWal { begin: U64::new(begin), wait_ms_max: U32::new(wait_ms_max), reserved: U32::ZERO };
+    let mut out = Vec::new();
+    encode_frame(&mut out, Kind::GetWal, request_id, term, |out| request.encode(out));
+    out
+}
+
 /// The first reply in `bytes`; `None` if more are needed.
 pub fn decode_reply(bytes: &[u8]) -> Result<Option<Next<'_>>, WireError> {
     let bad = |what, why| WireError::BadPayload { what, why };
@@ -137,6 +150,7 @@ pub fn decode_reply(bytes: &[u8]) -> Result<Option<Next<'_>>, WireError> {
                 limit,
             }
         }
+        Kind::WalPart => WalPart::decode_prefix(payload).map(|(part, bytes)| Reply::Wal { begin: part.begin.get(), bytes })?,
         Kind::Error => Reply::Error(RemoteError::decode(payload)?),
         _ => return Err(bad("reply", "of a kind that answers no page request")),
     };

@@ -11,20 +11,20 @@ use std::slice;
 /// A decoded reply. `IronpageReply` in pages.c.
 #[repr(C)]
 pub struct FlatReply {
-    /// 1 welcome, 2 pages, 3 ingest status, 4 error.
+    /// 1 welcome, 2 pages, 3 ingest status, 4 error, 5 a part of a WAL segment.
     pub kind: u32,
     /// Of an error: its `ErrorCode`.
     pub code: u32,
     pub request_id: u64,
     pub term: u64,
-    /// The LSN of the state that was served. In an ingest status, the end of the last record.
+    /// The LSN of the state that was served. In an ingest status, the end of the last record. Of WAL, its start.
     pub lsn: u64,
     pub disk_consistent_lsn: u64,
     /// `u64::MAX` if there is no limit.
     pub limit_bytes_per_s: u64,
     pub relation_blocks: u32,
     pub slow_down: u32,
-    /// Where its pages begin in the input, and how many there are.
+    /// Where its pages begin in the input, and how many there are. The same for bytes of WAL.
     pub pages_at: u32,
     pub count: u32,
     /// Bytes of input this reply took.
@@ -118,6 +118,21 @@ pub unsafe extern "C" fn ironpage_rs_encode_ingest_status(
     guard(|| unsafe { copy_out(&codec::encode_ingest_status(request_id, Term(term), wait_for, wait_ms_max), out, room) })
 }
 
+/// # Safety
+/// `out` points to `room` bytes.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ironpage_rs_encode_get_wal(
+    request_id: u64,
+    term: u64,
+    begin: u64,
+    wait_ms_max: u32,
+    out: *mut u8,
+    room: u32,
+) -> i32 {
+    // SAFETY: the caller's promise.
+    guard(|| unsafe { copy_out(&codec::encode_get_wal(request_id, Term(term), begin, wait_ms_max), out, room) })
+}
+
 /// Decodes the first reply of `length` bytes; its pages stay where they are. `Status::Missing` if more bytes are needed,
 /// `Status::Malformed`, with a message, if these can never be one.
 ///
@@ -158,6 +173,12 @@ pub unsafe extern "C" fn ironpage_rs_decode_reply(bytes: *const u8, length: u32,
                 flat.disk_consistent_lsn = disk_consistent_lsn;
                 flat.limit_bytes_per_s = limit.map_or(u64::MAX, |limit| limit.bytes_per_s);
                 put_message(&mut flat.limit_reason, limit.map_or("", |limit| limit.why));
+            }
+            Reply::Wal { begin, bytes } => {
+                flat.kind = 5;
+                flat.lsn = begin;
+                flat.pages_at = (taken - bytes.len()) as u32;
+                flat.count = bytes.len() as u32;
             }
             Reply::Error(error) => {
                 flat.kind = 4;

@@ -4,14 +4,15 @@ use crate::sql::Row;
 use std::time::Duration;
 
 /// Sessions in the state `disabled` have turned `track_activities` off, so they may be running anything. The slot `ironpage` is the
-/// extension's own. The application names are [`ironpage_agent_wire::OBSERVER`] and that of [`crate::vacuum`].
+/// extension's own. Logical slots survive a stop, so they only count while they are in use. The application names are [`ironpage_agent_wire::OBSERVER`] and that of [`crate::vacuum`].
 pub const QUERY: &str = "select \
     count(*) filter (where state in ('active', 'fastpath function call')), \
     (extract(epoch from clock_timestamp() - max(state_change)) * 1000)::int8, \
     count(*) filter (where state like 'idle in transaction%'), \
     count(*) filter (where state = 'disabled'), \
     (select count(*) from pg_subscription where subenabled), \
-    (select count(*) from pg_replication_slots where slot_name <> 'ironpage'), \
+    greatest((select count(*) from pg_stat_activity where backend_type = 'walsender'), \
+        (select count(*) from pg_replication_slots where slot_name <> 'ironpage' and (active or slot_type = 'physical'))), \
     (select count(*) from pg_prepared_xact()), \
     (select count(*) from pg_stat_activity where backend_type = 'autovacuum worker' and query like 'autovacuum:%'), \
     case when current_setting('shared_preload_libraries') not like '%pg_cron%' then '0' \
@@ -80,7 +81,7 @@ impl Activity {
     pub fn holds(&self) -> Vec<String> {
         let holds = [
             (self.subscriptions, "enabled subscription", "ALTER SUBSCRIPTION ... DISABLE"),
-            (self.slots, "replication slot", "pg_drop_replication_slot()"),
+            (self.slots, "replication slot", "pg_stat_replication for subscribers, and pg_drop_replication_slot()"),
             (self.prepared_transactions, "prepared transaction", "COMMIT PREPARED or ROLLBACK PREPARED"),
             (self.cron_jobs.unwrap_or(0), "active pg_cron job", "cron.unschedule()"),
             (self.open_transactions, "open transaction", "idle_in_transaction_session_timeout"),

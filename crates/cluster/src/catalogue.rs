@@ -142,6 +142,7 @@ fn from_record(catalogue: &Catalogue, record: &BranchRecord) -> Branch {
         logical_size: 0,
         disk_size: 0,
         stopped: None,
+        slots: Vec::new(),
     }
 }
 

@@ -3,9 +3,10 @@
 use crate::error::{AtPath, Error, Result};
 use crate::forks::Forks;
 use crate::paths::DataDir;
+use crate::slots::SlotFiles;
 use crate::user::Owner;
 use ironpage_layout::file::known::{KnownFile, KnownFiles, chunk_sum};
-use ironpage_layout::file::{CHUNK_BYTES, FileHead, FilePath};
+use ironpage_layout::file::{CHUNK_BYTES, FileHead, FilePath, slots};
 use ironpage_layout::key::SLRU_PAGES_PER_SEGMENT;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::replication_origin::{self, Progress};
@@ -43,6 +44,8 @@ pub struct Received {
     pub prepared: usize,
     /// The files that belong to the branch.
     pub files: KnownFiles,
+    /// These are not written, and are not among `files`.
+    pub(crate) slots: SlotFiles,
     /// The forks that got no files. The caller writes this list into the data directory.
     pub(crate) forks: Forks,
 }
@@ -99,10 +102,11 @@ fn receive(peer: &Peer, identity: Identity, term: Term, lsn: Lsn, flags: u32, da
                     )));
                 }
                 let (origins, prepared, of_branch) = (files.origins.len(), files.prepared, std::mem::take(&mut files.of_branch));
+                let slots = std::mem::take(&mut files.slots);
                 let forks = files.finish(flags)?;
                 let control = control.ok_or_else(|| broken("it has no pg_control".into()))?;
                 let prev_record_lsn = Lsn(end.prev_record_lsn.get());
-                return Ok(Received { control, prev_record_lsn, origins, prepared, files: of_branch, forks });
+                return Ok(Received { control, prev_record_lsn, origins, prepared, files: of_branch, slots, forks });
             }
             other => return Err(client.unexpected(other, "BaseBackupItem").into()),
         }
@@ -126,6 +130,7 @@ struct Files<'a> {
     prepared: usize,
     /// Files that belong to the branch.
     of_branch: KnownFiles,
+    slots: SlotFiles,
     /// Sizes of forks. They are applied at the end, when it is known which relations are unlogged.
     sizes: Vec<(RelTag, Fork, u32)>,
 }
@@ -145,6 +150,7 @@ impl<'a> Files<'a> {
             origins: Vec::new(),
             prepared: 0,
             of_branch: KnownFiles::new(),
+            slots: SlotFiles::new(),
             sizes: Vec::new(),
         }
     }
@@ -202,6 +208,10 @@ impl<'a> Files<'a> {
             }
             Item::ReplicationOrigin(progress) => {
                 self.origins.push(progress);
+                Ok(())
+            }
+            Item::File { path, bytes, .. } if slots::parse(path.as_bytes()).is_some() => {
+                self.slots.entry(path.as_bytes().to_vec()).or_default().extend_from_slice(bytes);
                 Ok(())
             }
             Item::File { path, head, first, bytes } => self.part_of_file(path, head, first, bytes),

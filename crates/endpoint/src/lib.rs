@@ -53,6 +53,7 @@ mod server;
 mod settings;
 mod settled;
 mod shared_memory;
+mod slots;
 mod specification;
 pub mod state;
 pub mod supervisor;

@@ -5,6 +5,7 @@ use crate::branch_files::{AUTO_CONF, BranchFiles};
 use crate::confine::confine;
 use crate::error::{AtPath, Error, Result};
 use crate::files;
+use crate::log;
 use crate::monitor::Link;
 use crate::paths::{CACHE_NOTE_FILE, DataDir};
 use crate::programs::Programs;
@@ -31,6 +32,9 @@ const DEFAULTS: &str = "# Made by Ironpage. Edit it, or use ALTER SYSTEM: both b
 
 /// Prepared transactions that an endpoint has room for, unless the branch had a server with room for more.
 const PREPARED_MIN: usize = 64;
+
+/// Replication connections that an endpoint accepts. The walproposer takes one more walsender.
+const SUBSCRIBERS_MAX: usize = 32;
 
 /// The text of a note in every data directory of an endpoint, so that nobody takes one for a complete data directory.
 const CACHE_NOTE: &str = "This is the data directory of an Ironpage endpoint, and a cache: a server without Ironpage would\n\
@@ -108,6 +112,18 @@ pub fn settings_beside(files: &BranchFiles<'_>, received: &Received) -> Result<V
         settings.push(("max_prepared_transactions", before.max(received.prepared).max(PREPARED_MIN).to_string()));
     }
     Ok(settings)
+}
+
+/// The settings for logical decoding, if the branch has chosen it. Postgres does not start without them if it has `slots`.
+pub fn decoding_settings(files: &BranchFiles<'_>, slots: &[String]) -> Result<Vec<(&'static str, String)>> {
+    if !files.setting("wal_level")?.is_some_and(|level| level.eq_ignore_ascii_case("logical")) {
+        if slots.is_empty() {
+            return Ok(Vec::new());
+        }
+        let text = format!("wal_level stays logical, because the branch has replication slots: {}", slots.join(", "));
+        log::write(log::Level::Warn, &text);
+    }
+    Ok(vec![("wal_level", "logical".into()), ("max_wal_senders", (SUBSCRIBERS_MAX + 1).to_string())])
 }
 
 /// The extension first, then what the configuration asks for.

@@ -70,6 +70,24 @@ pub struct Branch {
     /// Why its ingest stopped.
     #[serde(default)]
     pub stopped: Option<String>,
+    /// Its logical replication slots, as of some seconds ago.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slots: Vec<Slot>,
+}
+
+/// A logical replication slot, as its endpoint last saved it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Slot {
+    pub name: String,
+    /// It has exceeded its limit, and gives no more changes.
+    pub is_lost: bool,
+    /// The subscriber has confirmed at least the changes up to here.
+    #[serde(with = "text")]
+    pub confirmed_lsn: Lsn,
+    /// Bytes of WAL that the storage keeps for it.
+    pub wal_bytes: u64,
+    /// The setting `ironpage.max_slot_wal_size`.
+    pub limit_bytes: u64,
 }
 
 impl Branch {

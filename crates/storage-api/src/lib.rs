@@ -20,6 +20,7 @@ pub mod usage;
 
 pub use branch::{
     AddSafekeepers, Branch, BranchState, Branches, Created, Kind, Member, NewBranch, PatchBranch, Reset, ResetBranch, Restored,
+    Slot,
 };
 pub use failure::{ApiCode, Failure, FailureBody};
 pub use history::{At, LsnOfTime, Point, PointInTime, TimeOfLsn};

@@ -8,6 +8,7 @@
 mod change;
 pub mod known;
 mod path;
+pub mod slots;
 
 pub use change::{FileChange, MESSAGE_PREFIX};
 pub use path::{FileId, FilePath};

@@ -76,6 +76,8 @@ pub enum Kind {
     Pages = 0x31,
     IngestStatus = 0x32,
     IngestStatusReply = 0x33,
+    GetWal = 0x34,
+    WalPart = 0x35,
     // base backup out of a pageserver
     BaseBackup = 0x40,
     BaseBackupItem = 0x41,
@@ -114,7 +116,7 @@ pub enum Kind {
 impl Kind {
     pub fn from_number(number: u16) -> Option<Kind> {
         use Kind::*;
-        const ALL: [Kind; 49] = [
+        const ALL: [Kind; 51] = [
             Hello,
             HelloReply,
             Error,
@@ -164,6 +166,8 @@ impl Kind {
             WitnessReply,
             ScrubRequest,
             ScrubReply,
+            GetWal,
+            WalPart,
         ];
         ALL.into_iter().find(|kind| *kind as u16 == number)
     }

@@ -178,6 +178,26 @@ impl IngestStatusReply {
     }
 }
 
+payload! {
+    /// Asks for a whole segment of the timeline's committed WAL. The answer is `WalPart` frames with the same request id, or `Error`.
+    GetWal, 16 {
+        /// The start of the segment.
+        begin: U64,
+        /// How long the pageserver may wait until it has ingested the segment.
+        wait_ms_max: U32,
+        reserved: U32,
+    }
+}
+
+payload! {
+    /// The next bytes of a segment follow. The last part ends with the segment.
+    WalPart, 8 { begin: U64 }
+}
+
+impl WalPart {
+    pub const BYTES_MAX: usize = 256 << 10;
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

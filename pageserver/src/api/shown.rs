@@ -2,8 +2,9 @@
 
 use crate::metadata::{BranchKind, BranchRecord, BranchState, State, TenantRecord, TenantState};
 use crate::timeline::Timeline;
+use ironpage_layout::file::slots::Position;
 use ironpage_layout::{Lsn, NodeId};
-use ironpage_storage_api::{Branch, Kind, Tenant};
+use ironpage_storage_api::{Branch, Kind, Slot, Tenant};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -62,8 +63,19 @@ pub fn branch(branch: &BranchRecord, state: &State, timeline: Option<Rc<Timeline
         disk_consistent_lsn: lsn(timeline.as_ref().map(|timeline| timeline.store().disk_consistent_lsn())),
         logical_size: timeline.as_ref().and_then(|timeline| timeline.logical_size()).unwrap_or_default(),
         disk_size: timeline.as_ref().map_or(0, |timeline| timeline.store().disk_bytes()),
+        slots: timeline.as_deref().map(slots).unwrap_or_default(),
         stopped: timeline.and_then(|timeline| timeline.hindrance()).map(|stopped| stopped.why),
     }
+}
+
+fn slots(timeline: &Timeline) -> Vec<Slot> {
+    let lasting = timeline.slots().into_iter().filter(|slot| !slot.is_temporary);
+    let shown = lasting.map(|slot| {
+        let Position { is_lost, restart_lsn, confirmed_lsn, limit_bytes } = slot.position;
+        let wal_bytes = if is_lost { 0 } else { timeline.store().last_record_lsn().since(restart_lsn) };
+        Slot { name: slot.name, is_lost, confirmed_lsn, wal_bytes, limit_bytes }
+    });
+    shown.collect()
 }
 
 fn kind(kind: BranchKind) -> Kind {

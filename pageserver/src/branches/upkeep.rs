@@ -8,7 +8,7 @@ use super::retention::{Facts, Link, bases_to_absorb, micros, retention, squeeze}
 use super::{Branches, now_us};
 use crate::metadata::{BranchKind, BranchState, State};
 use crate::room::{evicts, reserve};
-use crate::store::{Progress, StoreConfig, divide_caches};
+use crate::store::{Progress, StoreConfig, StoreError, divide_caches};
 use crate::timeline::Timeline;
 use ironpage_daemon::problems::Ongoing;
 use ironpage_daemon::{info, warn};
@@ -247,11 +247,11 @@ impl Upkeep {
         if self.may_wait(timeline) {
             let (key, timeline) = ((timeline.tenant(), timeline.id()), timeline.clone());
             self.collections.start(key, async move || {
-                let _ = timeline.store().collect_to_mark(retention.from).await;
+                let _ = collect_before(&timeline, retention.from).await;
                 false
             });
         } else {
-            let _ = store.collect_to_mark(retention.from).await;
+            let _ = collect_before(timeline, retention.from).await;
         }
     }
 
@@ -298,6 +298,12 @@ impl Upkeep {
         notices.iter().filter(|notice| !self.announced.contains(notice)).for_each(|notice| warn!("{notice}"));
         self.announced = notices;
     }
+}
+
+/// Gives up the history before `from`, unless a replication slot needs its WAL.
+async fn collect_before(timeline: &Timeline, from: Lsn) -> Result<(), StoreError> {
+    let needed = if timeline.is_deleted() { Lsn::MAX } else { timeline.look_at_slots().await? };
+    timeline.store().collect_to_mark(from.min(needed)).await
 }
 
 /// When the oldest history of a timeline was ingested, of that after `after_us`.

@@ -26,7 +26,7 @@ mod status;
 mod tenant;
 mod trim;
 mod urgency;
-mod verified_wal;
+pub(crate) mod verified_wal;
 mod wal;
 
 pub use config::{BucketConfig, BucketOptions};

@@ -1,4 +1,4 @@
-//! Reads a piece of WAL for the archive, and checks every record that it has a part of. A safekeeper's disk may have damaged it.
+//! Reads a piece of WAL, and checks every record that it has a part of. A safekeeper's disk may have damaged it.
 
 use crate::receiver::{Origin, WalSource};
 use crate::timeline::{Timeline, TimelineError};
@@ -30,6 +30,26 @@ pub async fn read(
 ) -> Result<Option<(u32, Vec<u8>)>, TimelineError> {
     let (origin, head) = (Origin::of(timeline), timeline.committed_lsn());
     let read = async move || Ok(read_here(origin.into(), &safekeepers, piece, head).await?.map(|bytes| (crc32c(&bytes), bytes)));
+    cores::on_helper(read).await
+}
+
+/// Returns the piece from the first safekeeper that has it intact, or else from the archive.
+pub async fn read_anywhere(timeline: &Timeline, safekeepers: Vec<Address>, piece: WalPiece) -> Result<Vec<u8>, TimelineError> {
+    let (origin, head) = (Origin::of(timeline), timeline.committed_lsn());
+    let read = async move || {
+        let (origin, mut damage) = (Rc::new(origin), String::new());
+        for place in 0..=safekeepers.len() {
+            let source = || WalSource::of(origin.clone(), &safekeepers, head).beginning_with(place);
+            let bytes = source().read_range(piece.begin..piece.end).await?;
+            match check(&origin, piece, &bytes, source).await {
+                Ok(()) => return Ok(bytes),
+                Err(Refusal::Unread(error)) => return Err(error),
+                Err(Refusal::Damaged(why)) => damage = why,
+            }
+        }
+        let why = format!("no copy of its WAL from {} to {} is intact ({damage}): run `ironpage scrub`", piece.begin, piece.end);
+        Err(TimelineError::WalGone { timeline: origin.hello.timeline, why })
+    };
     cores::on_helper(read).await
 }
 

@@ -10,6 +10,7 @@ mod forgotten;
 mod import;
 mod lanes;
 mod observation;
+mod old_wal;
 mod pages;
 mod reads;
 mod status;
@@ -27,6 +28,7 @@ use ironpage_daemon::unauthenticated::{UNAUTHENTICATED_MAX, Unauthenticated, Una
 use ironpage_daemon::{debug, warn};
 use ironpage_io::cores::{self, Kept};
 use ironpage_io::net::{Listener, Stream};
+use ironpage_io::sync::Permits;
 use ironpage_io::time::sleep;
 use ironpage_layout::wire::hello::{Hello, Role};
 use ironpage_layout::wire::{ErrorCode, RemoteError};
@@ -55,11 +57,13 @@ struct Shared {
     connections: Cell<usize>,
     /// Number of endpoints' connections on each core.
     readers: RefCell<Vec<usize>>,
+    old_segments: Permits,
 }
 
 impl Service {
     pub fn new(node: NodeId, branches: Branches) -> Service {
-        let shared = Shared { node, branches, connections: Cell::new(0), readers: RefCell::new(vec![0; cores::count()]) };
+        let (readers, old_segments) = (RefCell::new(vec![0; cores::count()]), Permits::new(old_wal::SEGMENTS_MAX));
+        let shared = Shared { node, branches, connections: Cell::new(0), readers, old_segments };
         Service { shared: Rc::new(shared) }
     }
 

@@ -1,9 +1,10 @@
-//! Serves connections of endpoints: pages, and how far ingest is.
+//! Serves connections of endpoints: pages, old WAL, and how far ingest is.
 
 use super::Service;
 use super::error::{Failure, refusal};
 use super::lanes::Lanes;
 use super::observation::observe;
+use super::old_wal;
 use super::reads::{self, WAIT_MAX};
 use crate::store::Pin;
 use crate::timeline::Timeline;
@@ -11,7 +12,7 @@ use ironpage_daemon::frames::{Accepted, FrameError, FrameReader, FrameWriter};
 use ironpage_daemon::{debug, warn};
 use ironpage_io::cores::Kept;
 use ironpage_io::time::{now, timeout};
-use ironpage_layout::wire::pages::{GetPages, IngestStatus, IngestStatusReply, WriteLimit};
+use ironpage_layout::wire::pages::{GetPages, GetWal, IngestStatus, IngestStatusReply, WriteLimit};
 use ironpage_layout::wire::{ErrorCode, Kind, WireError, encode_frame};
 use ironpage_layout::{Lsn, Term};
 use std::convert::Infallible;
@@ -46,6 +47,7 @@ struct Asked {
 enum Request {
     Pages(Result<GetPages, WireError>),
     Status(Result<IngestStatus, WireError>),
+    Wal(Result<GetWal, WireError>),
 }
 
 /// Serves an endpoint until it disconnects. Returns only once its requests have ended too, so that nothing of the connection is
@@ -80,13 +82,15 @@ async fn take_requests<A: AsyncFn(Asked) + 'static>(
     let mut kept: Option<(Lsn, Rc<Held>)> = None;
     loop {
         lanes.ready().await;
-        let frame = reader.expect(&[Kind::GetPages, Kind::IngestStatus], "GetPages or IngestStatus").await?;
+        let frame =
+            reader.expect(&[Kind::GetPages, Kind::IngestStatus, Kind::GetWal], "GetPages, IngestStatus or GetWal").await?;
         if timeline.is_detached() {
             // The endpoint connects again, and then hears where the tenant is.
             return Err(FrameError::Closed { peer: reader.peer().to_string(), within: "" });
         }
         let request = match frame.header.kind {
             Kind::GetPages => Request::Pages(GetPages::decode(frame.payload)),
+            Kind::GetWal => Request::Wal(GetWal::decode(frame.payload)),
             _ => Request::Status(IngestStatus::decode(frame.payload)),
         };
         let (id, term) = (frame.header.request_id, frame.header.term);
@@ -129,7 +133,13 @@ async fn answer(main: &Kept<Main>, timeline: &Rc<Timeline>, writer: &FrameWriter
             let frame = main.call(async move |main| main.status_frame(id, term, request).await).await;
             writer.send_frame(|out| out.extend_from_slice(&frame)).await
         }
-        Request::Pages(Err(error)) | Request::Status(Err(error)) => send_failure(writer, id, timeline, &error.into()).await,
+        Request::Wal(Ok(request)) => match Box::pin(main.call(async move |main| main.old_segment(request).await)).await {
+            Ok(segment) => Box::pin(segment.send(writer, id, timeline.term())).await,
+            Err(failure) => send_failure(writer, id, timeline, &failure).await,
+        },
+        Request::Pages(Err(error)) | Request::Status(Err(error)) | Request::Wal(Err(error)) => {
+            send_failure(writer, id, timeline, &error.into()).await
+        }
     };
     // If the reply could not be sent, the reading side of the connection fails too, and ends the connection.
     if let Err(error) = result {
@@ -150,6 +160,13 @@ impl Main {
             // The tenant may be back already, with other timelines than the connection's.
             _ if self.timeline.is_detached() => refusal(ErrorCode::Unavailable, "the tenant has left this pageserver".into()),
             failure => failure,
+        }
+    }
+
+    async fn old_segment(&self, request: GetWal) -> Result<old_wal::Segment, Failure> {
+        match old_wal::read(&self.service, &self.timeline, request).await {
+            Err(failure) => Err(self.explain(failure).await),
+            read => read,
         }
     }
 

@@ -17,6 +17,13 @@ impl Store {
         Ok(self.newest(keys, lsn).await?.into_iter().map(|(key, piece)| (key, piece.into())).collect())
     }
 
+    /// Like [`Store::scan`], without the keys that only its bases have.
+    pub async fn scan_own(&self, keys: RangeInclusive<Key>, lsn: Lsn) -> Result<Vec<(Key, Version)>, StoreError> {
+        self.check_readable(lsn)?;
+        let newest = self.own_newest(&keys, lsn, &Access::of_compaction()).await?.into_iter();
+        Ok(newest.filter(|(_, piece)| !piece.content.is_tombstone()).map(|(key, piece)| (key, piece.into())).collect())
+    }
+
     /// The keys in the range whose newest version at `lsn` is not a `Tombstone`, in order. For any kind; reads no images.
     pub async fn live_keys(&self, keys: RangeInclusive<Key>, lsn: Lsn) -> Result<Vec<Key>, StoreError> {
         Ok(self.newest(keys, lsn).await?.into_keys().collect())

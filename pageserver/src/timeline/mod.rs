@@ -14,6 +14,7 @@ mod lineage;
 mod parking;
 mod parts;
 mod registry;
+mod slots;
 mod stop;
 
 pub use branch::NewBranch;
@@ -99,6 +100,7 @@ pub struct Timeline {
     /// Whether a primary's start was compared with the bucket's WAL.
     is_start_checked: Cell<bool>,
     archive_read_to: Cell<Lsn>,
+    slots: RefCell<slots::Slots>,
 }
 
 /// What the safekeepers last said.
@@ -194,6 +196,7 @@ impl Timeline {
             wants_archive: Cell::new(false),
             is_start_checked: Cell::new(false),
             archive_read_to: Cell::default(),
+            slots: RefCell::default(),
             store,
         });
         if let Some(control) = whole.map(|whole| whole.control).or(control) {

@@ -34,6 +34,7 @@ mod init_forks;
 mod keeper;
 mod lease;
 mod load;
+mod logical;
 mod lone_daemon;
 mod manual;
 mod monitoring;

@@ -77,15 +77,22 @@ fn build_library(sources: &Path, dir: &Path) {
     }
 }
 
-/// Runs the suite on the server that `client` connects to. Returns all tests, with the output of those that failed.
-fn run_suite(sources: &Path, dir: &Path, name: &str, client: &Command) -> BTreeMap<String, Option<String>> {
-    let output = dir.join(name);
-    let driver = Path::new(&must(tool("pg_config").arg("--pgxs"))).with_file_name("../test/regress/pg_regress");
-    let mut command = tool(driver.to_str().unwrap());
+/// One of Postgres's programs that run test suites, for the server that `client` connects to.
+pub fn driver(program: &str, client: &Command) -> Command {
+    let path = Path::new(&must(tool("pg_config").arg("--pgxs"))).with_file_name("../test").join(program);
+    let mut command = tool(path.to_str().unwrap());
     for (short, long) in [("-h", "--host"), ("-p", "--port"), ("-U", "--user")] {
         command.arg(long).arg(client.get_args().skip_while(|argument| *argument != short).nth(1).unwrap());
     }
-    command.arg("--bindir").arg(postgres::bindir()).arg("--dlpath").arg(dir).arg("--inputdir").arg(sources);
+    command.arg("--bindir").arg(postgres::bindir());
+    command
+}
+
+/// Runs the suite on the server that `client` connects to. Returns all tests, with the output of those that failed.
+fn run_suite(sources: &Path, dir: &Path, name: &str, client: &Command) -> BTreeMap<String, Option<String>> {
+    let output = dir.join(name);
+    let mut command = driver("regress/pg_regress", client);
+    command.arg("--dlpath").arg(dir).arg("--inputdir").arg(sources);
     command.arg("--outputdir").arg(&output).arg("--schedule").arg(sources.join("parallel_schedule"));
     let ended = command.arg("--max-connections=4").current_dir(dir).output().unwrap();
     // 1 means that some tests failed.

@@ -102,9 +102,31 @@ fn tables(status: &Status) -> Vec<String> {
             ending(&survives(branch), branch.project.as_deref().unwrap_or("-"))
         ));
     }
+    lines.extend(slot_table(&status.branches, width));
     lines.extend(follower_table(&status.followers));
     lines.extend(status.bucket.iter().flat_map(bucket_lines));
     lines
+}
+
+/// Empty if no branch has a logical replication slot. `width` is that of the longest label of a branch.
+fn slot_table(branches: &[BranchStatus], width: usize) -> Vec<String> {
+    let slots = Vec::from_iter(branches.iter().flat_map(|branch| branch.slots.iter().map(move |slot| (branch, slot))));
+    let Some(names) = slots.iter().map(|(_, slot)| slot.name.len().max(12)).max() else { return Vec::new() };
+    let line = |[name, branch, confirmed, kept, limit, state]: [&str; 6]| {
+        format!("{name:<names$} {branch:<width$} {confirmed:<14} {kept:>10} {limit:>10} {state}")
+    };
+    let rows = slots.iter().map(|(branch, slot)| {
+        let state = match slot.wal_bytes {
+            _ if slot.is_lost => "lost: drop it, and copy the data to its subscriber again",
+            kept if kept > slot.limit_bytes / 4 * 3 => {
+                "near its limit: see to its subscriber, or raise ironpage.max_slot_wal_size"
+            }
+            _ => "ok",
+        };
+        let (label, confirmed) = (branch_label(&branch.tenant, &branch.name), slot.confirmed_lsn.to_string());
+        line([&slot.name, &label, &confirmed, &bytes(slot.wal_bytes), &bytes(slot.limit_bytes), state])
+    });
+    [String::new(), line(["SLOT", "BRANCH", "CONFIRMED", "WAL KEPT", "LIMIT", "STATE"])].into_iter().chain(rows).collect()
 }
 
 /// Empty if the cluster follows no server.

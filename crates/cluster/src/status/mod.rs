@@ -271,6 +271,7 @@ fn branch_status(
         next_safekeepers: branch.next_safekeepers.clone(),
         survives_failures: survey.and_then(|survey| survey.failures_survived(branch)),
         project: None,
+        slots: branch.slots.clone(),
     }
 }
 

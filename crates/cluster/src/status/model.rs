@@ -97,6 +97,9 @@ pub struct BranchStatus {
     /// The name of the project that its tenant is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    /// Its logical replication slots.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub slots: Vec<ironpage_storage_api::Slot>,
 }
 
 impl Status {
@@ -149,6 +152,7 @@ mod tests {
             next_safekeepers: Vec::new(),
             survives_failures: Some(1),
             project: None,
+            slots: Vec::new(),
         };
         let text = serde_json::to_string(&Status {
             processes: vec![process],

@@ -10,7 +10,7 @@ use ironpage_control_api::{PostgresSetting, PostgresSettingsChange};
 use std::collections::BTreeSet;
 
 /// A final `*` stands for any ending. docs/guides/owner.md sums this up.
-const NAMES: [&str; 6] = [
+const NAMES: [&str; 7] = [
     // Formats and defaults of sessions.
     "bytea_output client_min_messages datestyle default_text_search_config default_toast_compression default_transaction_isolation \
      extra_float_digits intervalstyle lc_monetary lc_numeric lc_time timezone xmloption",
@@ -27,13 +27,17 @@ const NAMES: [&str; 6] = [
     // Logs and statistics.
     "log_autovacuum_min_duration log_connections log_disconnections log_lock_waits log_min_duration_sample \
      log_min_duration_statement log_statement log_statement_sample_rate log_temp_files track_functions track_io_timing",
+    // Logical replication.
+    "logical_decoding_work_mem wal_level wal_sender_timeout",
     // Libraries.
     "shared_preload_libraries auto_explain.* cron.database_name cron.log_run cron.log_statement cron.timezone \
      pg_stat_statements.track pg_stat_statements.track_planning pg_stat_statements.track_utility",
 ];
 
-/// These size shared memory. A larger value could keep Postgres from starting, and then the API could not change it back.
-const BOUNDED: [(&str, u32); 4] = [
+/// These size shared memory. A larger value could keep Postgres from starting, and then the API could not change it back. The first
+/// is in MB, and takes space in the bucket instead.
+const BOUNDED: [(&str, u32); 5] = [
+    ("ironpage.max_slot_wal_size", 256 << 10),
     ("max_locks_per_transaction", 1024),
     ("max_pred_locks_per_transaction", 1024),
     ("pg_stat_statements.max", 20_000),

@@ -10,6 +10,8 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use std::collections::{BTreeMap, BTreeSet};
 
 const LIBRARIES: &str = "shared_preload_libraries";
+const WAL_LEVEL: &str = "wal_level";
+const WAL_LEVEL_DEFAULT: &str = "replica";
 const CRON_DATABASE: &str = "cron.database_name";
 /// The prefixes of settings that have no effect without their library.
 const LIBRARY_OF_PREFIX: [(&str, &str); 2] = [("auto_explain.", "auto_explain"), ("cron.", "pg_cron")];
@@ -28,10 +30,12 @@ pub async fn chosen(postgres: &Postgres) -> Result<Chosen> {
         WHERE sourcefile LIKE '%/postgresql.auto.conf' AND name IS NOT NULL ORDER BY seqno";
     let lines = postgres.texts(query, &[]).await?;
     let pairs = lines.iter().filter_map(|line| line.split_once('=')).filter(|(name, _)| allowed::is_allowed(name));
-    Ok(with_plain_libraries(pairs.map(|(name, value)| (name.into(), value.into())).collect()))
+    Ok(without_defaults(pairs.map(|(name, value)| (name.into(), value.into())).collect()))
 }
 
-fn with_plain_libraries(mut settings: Chosen) -> Chosen {
+/// Leaves out the values that [`write`] stores in place of a removal.
+fn without_defaults(mut settings: Chosen) -> Chosen {
+    settings.retain(|name, value| name != WAL_LEVEL || !value.eq_ignore_ascii_case(WAL_LEVEL_DEFAULT));
     let list = settings.remove(LIBRARIES).map(|list| libraries(&list).collect::<Vec<_>>().join(", "));
     settings.extend(list.filter(|list| !list.is_empty()).map(|list| (LIBRARIES.into(), list)));
     settings
@@ -49,7 +53,7 @@ pub async fn change(postgres: &Postgres, before: &Chosen, change: &PostgresSetti
     let mut after = before.clone();
     after.retain(|name, _| !change.reset.contains(name));
     after.extend(change.set.iter().map(|setting| (setting.name.clone(), setting.value.clone())));
-    let mut after = with_plain_libraries(after);
+    let mut after = without_defaults(after);
     // pg_cron's own default is the administration database, where no owner can create it.
     if preloads(&after, "pg_cron") {
         after.entry(CRON_DATABASE.into()).or_insert_with(|| first_database.into());
@@ -132,11 +136,12 @@ async fn write(postgres: &Postgres, wanted: &Chosen) -> Result<()> {
             postgres.change(&format!("SET {identifier} = ''")).await?;
         }
         let statement = match (name.as_str(), value) {
-            // The supervisor puts this on the command line, so Postgres would not report its removal as pending.
+            // The supervisor puts these two on the command line, so Postgres would not report their removal as pending.
             (LIBRARIES, _) => {
                 let all = ["ironpage"].into_iter().chain(libraries(value.map_or("", String::as_str)));
                 format!("SET {identifier} = {}", all.map(escape_literal).collect::<Vec<_>>().join(", "))
             }
+            (WAL_LEVEL, None) => format!("SET {identifier} = {WAL_LEVEL_DEFAULT}"),
             (_, Some(value)) => format!("SET {identifier} = {}", escape_literal(value)),
             (_, None) => format!("RESET {identifier}"),
         };

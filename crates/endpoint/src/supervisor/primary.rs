@@ -11,9 +11,10 @@ use crate::paths::DataDir;
 use crate::place::Place;
 use crate::ticket::{Mode, SUBSCRIPTIONS_MARKER, Subscriptions, Ticket, marker_text};
 use crate::wal::FirstSegment;
-use crate::{basebackup, clean_stop, control, creation, library, log, postgres, settings};
+use crate::{basebackup, clean_stop, control, creation, library, log, postgres, settings, slots};
 use ironpage_layout::Term;
 use ironpage_layout::file::known::KnownFiles;
+use ironpage_layout::file::slots::Owner;
 use ironpage_layout::wire::ErrorCode;
 use ironpage_storage_client::{Contacts, Identity};
 use std::time::{Duration, Instant};
@@ -220,8 +221,11 @@ impl Supervisor {
         }
         filled.or_else(|error| if self.refresh(place, members) { read(members) } else { Err(error) })?;
         control::write(data_dir, &received, lsn, system_id, segment)?;
-        let files = self.write_files(place, won, data_dir, received.files.clone())?;
-        let settings = postgres::settings_beside(&files, &received)?;
+        let (owner, mut known) = (Owner { timeline: place.branch.id, copy: self.endpoint.copy }, received.files.clone());
+        let slots = slots::restore(data_dir, &received.slots, owner, &mut known)?;
+        let files = self.write_files(place, won, data_dir, known)?;
+        let mut settings = postgres::settings_beside(&files, &received)?;
+        settings.extend(postgres::decoding_settings(&files, &slots)?);
         let (marker, copy) = (files.text(SUBSCRIPTIONS_MARKER), self.endpoint.copy);
         // Releases up to 0.1 wrote no marker. Their endpoints have settings in the old place until the branch has them.
         let is_of_earlier_release =

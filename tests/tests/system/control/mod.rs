@@ -36,7 +36,7 @@ fn shell(platform: &Platform, project: &Project, command: &str) -> String {
     platform.sql(&project.uri, &format!("create temp table said(line text); copy said from program {program}; table said"))
 }
 
-fn parent_of(pid: i32) -> i32 {
+pub fn parent_of(pid: i32) -> i32 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     stat.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().parse().unwrap()
 }

@@ -14,7 +14,7 @@ fn sleepy(platform: &Platform, name: &str) -> Project {
     platform.project_from(&json!({ "name": name, "superuser": is_root(), "endpoint_defaults": { "suspend_seconds": 2 } }))
 }
 
-fn wait_asleep(platform: &Platform, project: &Project) {
+pub fn wait_asleep(platform: &Platform, project: &Project) {
     wait_until("the endpoint is suspended", MINUTE, || state(platform, project) == "suspended");
 }
 

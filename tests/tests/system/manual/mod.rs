@@ -1,6 +1,7 @@
 //! Checks the manual against the programs and the source tree, and makes its screenshot.
 
 mod links;
+mod moving;
 mod screenshot;
 mod tutorial;
 

@@ -27,7 +27,6 @@ fn roles_and_settings_lead_no_owner_to_a_superuser_a_file_or_a_program() {
     }
     for sql in [
         "create role new superuser",
-        "create role new replication",
         "alter role current_user superuser",
         "alter role postgres password 'x'",
         "alter role postgres rename to old",

@@ -5,6 +5,7 @@ mod cron;
 mod dumps;
 mod escapes;
 mod imports;
+mod replication;
 mod rights;
 mod settings;
 

@@ -3,6 +3,7 @@
 mod deputies;
 mod history;
 mod rack;
+mod subscribers;
 
 use super::servers::{Servers, daemons, join, power_off, refusal, run};
 use super::{MINUTE, host, list, machine_of};

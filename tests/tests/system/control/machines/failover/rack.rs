@@ -28,7 +28,7 @@ pub struct Rack {
 pub struct Database {
     pub name: String,
     tenant: String,
-    uri: String,
+    pub uri: String,
 }
 
 impl Database {
