@@ -191,6 +191,9 @@ ironpage_view_now(IronpageView *view)
 {
 	view->vacuum_generation = pg_atomic_read_u64(&ironpage_shared->vacuum_generation);
 	view->ingested_lsn = pg_atomic_read_u64(&ironpage_shared->ingested_lsn);
+	/* A replica must keep a page with a part of a record until it reads pages as of that record's end. */
+	if (ironpage_ticket.is_replica)
+		view->ingested_lsn = Min(view->ingested_lsn, pg_atomic_read_u64(&ironpage_shared->applied_lsn));
 	ironpage_recent_databases(view->recent_databases);
 	view->oldest_xid = 0;
 	if (!RecoveryInProgress())
@@ -211,7 +214,7 @@ ironpage_view_now(IronpageView *view)
  * block longer.
  *
  * A read-only endpoint only writes pages from the pageserver that got new hint bits. They can be dropped like pages
- * that it only read.
+ * that it only read. A replica's pages need no pins either, because all their changes came from WAL.
  */
 IronpageWritten
 ironpage_written_now(const IronpageKey *key, const char *page)
@@ -220,6 +223,12 @@ ironpage_written_now(const IronpageKey *key, const char *page)
 	int			pin = ironpage_rs_standing_pin(key, page);
 
 	written.crc = ironpage_rs_page_crc(page);
+	if (ironpage_ticket.is_replica)
+	{
+		written.local = 1;
+		written.lwlsn = pg_atomic_read_u64(&ironpage_shared->replaying_lsn);
+		return written;
+	}
 	/* A read-only endpoint only sets hint bits, and advances the sequences of a followed server (followed.c). */
 	if (ironpage_ticket.read_only && pin != IPV_PIN_SEQUENCE)
 		return written;

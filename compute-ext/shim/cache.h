@@ -209,8 +209,8 @@ typedef struct IronpageFetched
 
 /*
  * Reads `count` blocks from the pageserver, beginning with `key`. Only the first one comes if another is damaged.
- * The pages are not older than `not_modified_since`. The wait can be cancelled. A read-only endpoint gets the pages as
- * they were at its start LSN.
+ * The pages are not older than `not_modified_since`. The wait can be cancelled. A standby gets the pages as of
+ * applied_lsn.
  */
 extern IronpageFetched ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_since);
 
@@ -219,6 +219,7 @@ typedef struct IronpageIngest
 	XLogRecPtr	last_record_lsn;
 	XLogRecPtr	disk_consistent_lsn;
 	uint64		limit_bytes_per_s;	/* or IRONPAGE_NO_LIMIT */
+	uint64		replica_xmin;	/* with its epoch, or 0 */
 	char		stopped[IRONPAGE_REASON_SIZE];	/* empty while ingest goes on */
 	char		limit_reason[IRONPAGE_REASON_SIZE];
 } IronpageIngest;

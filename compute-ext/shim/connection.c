@@ -19,6 +19,7 @@
 
 #include "access/xlog.h"
 #include "miscadmin.h"
+#include "postmaster/startup.h"
 #include "postmaster/interrupt.h"
 #include "storage/fd.h"
 #include "storage/lwlock.h"
@@ -125,6 +126,9 @@ check_interrupts(void)
 		_exit(2);
 	if (InterruptHoldoffCount == 0 && CritSectionCount == 0 && (ironpage_statement_must_end() || ClientConnectionLost))
 		CHECK_FOR_INTERRUPTS();
+	/* Otherwise a replica could not stop while the pageserver is away. Its data directory is never used again. */
+	if (AmStartupProcess() && CritSectionCount == 0)
+		ProcessStartupProcInterrupts();
 }
 
 /* Waits for the socket, or only for the time to pass if `events` is 0. Returns false if the time is over. */

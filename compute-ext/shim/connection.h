@@ -19,6 +19,11 @@
 /* Room for a request for pages. */
 #define REQUEST_BYTES_MAX	256
 
+/* A flag of a request for pages, and an error's code (../src/pages/codec.rs checks both). */
+#define IRONPAGE_OF_REPLICA 4
+#define ERROR_OUT_OF_RANGE	6
+#define XMIN_NOT_TOLD		PG_UINT64_MAX
+
 typedef struct IronpageReply
 {
 	uint32		kind;
@@ -28,6 +33,7 @@ typedef struct IronpageReply
 	uint64		lsn;
 	uint64		disk_consistent_lsn;
 	uint64		limit_bytes_per_s;
+	uint64		replica_xmin;	/* or XMIN_NOT_TOLD */
 	uint32		relation_blocks;
 	uint32		slow_down;
 	uint32		pages_at;
@@ -50,7 +56,7 @@ enum
 extern int	ironpage_rs_encode_get_pages(uint64 request_id, uint8 flags, uint64 term, const IronpageKey *key, uint32 count,
 										 uint64 request_lsn, uint64 not_modified_since, uint32 wait_ms_max, uint8 *out,
 										 uint32 room);
-extern int	ironpage_rs_encode_ingest_status(uint64 request_id, uint64 term, uint64 wait_for, uint32 wait_ms_max, uint8 *out,
+extern int	ironpage_rs_encode_ingest_status(uint64 request_id, uint64 term, uint64 wait_for, bool wants_xmin, uint8 *out,
 											 uint32 room);
 extern int	ironpage_rs_encode_get_wal(uint64 request_id, uint64 term, uint64 begin, uint32 wait_ms_max, uint8 *out, uint32 room);
 

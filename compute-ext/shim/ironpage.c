@@ -5,6 +5,7 @@
 #include "monitor.h"
 #include "owner.h"
 #include "pool.h"
+#include "replica.h"
 #include "replication.h"
 
 #include <fcntl.h>
@@ -174,6 +175,9 @@ shmem_startup(void)
 		pg_atomic_init_u64(&ironpage_shared->start_lsn, ironpage_ticket.start_lsn);
 		pg_atomic_init_u64(&ironpage_shared->commit_lsn, ironpage_ticket.start_lsn);
 		pg_atomic_init_u64(&ironpage_shared->horizon, ironpage_ticket.start_lsn);
+		pg_atomic_init_u64(&ironpage_shared->applied_lsn, ironpage_ticket.start_lsn);
+		pg_atomic_init_u64(&ironpage_shared->replaying_lsn, ironpage_ticket.start_lsn);
+		pg_atomic_init_u64(&ironpage_shared->replica_xmin, ironpage_ticket.replica_xmin);
 		pg_atomic_init_u32(&ironpage_shared->subscriptions_inherited, ironpage_ticket.subscriptions_inherited);
 		pg_atomic_init_u32(&ironpage_shared->subscriptions_marker_unsaved, ironpage_ticket.subscriptions_inherited);
 		pg_atomic_init_u32(&ironpage_shared->files_given_up, 0);
@@ -205,6 +209,7 @@ shmem_startup(void)
 	ironpage_cache_create();
 	ironpage_forks_load();
 	ironpage_sizes_create();
+	ironpage_skip_create();
 	pg_atomic_write_u64(&ironpage_shared->urgent_until_us, ironpage_now_us() + URGENT_WAIT_MS * 1000);
 	ironpage_selftest_postmaster();
 }
@@ -247,6 +252,7 @@ _PG_init(void)
 	ironpage_subscriptions_register();
 	ironpage_commit_init();
 	ironpage_replication_init();
+	ironpage_replay_init();
 	ironpage_owner_init();
 	ironpage_utility_init();
 	ironpage_images_init();

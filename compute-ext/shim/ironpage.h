@@ -30,11 +30,12 @@
  *
  * A read-only endpoint is a hot standby that stays at start_lsn. It won no term, so `term` is 0 and `history` is NULL.
  * It writes no WAL, reads pages as they were at start_lsn, and holds nothing that the pageserver does not have,
- * except for the sequences that followed.c advances.
+ * except for the sequences that followed.c advances. A read replica is `read_only` too, but replays the WAL from start_lsn on.
  */
 typedef struct IronpageTicket
 {
 	bool		read_only;
+	bool		is_replica;
 	uint64		term;
 	XLogRecPtr	start_lsn;
 	uint8		tenant[IRONPAGE_ID_SIZE];
@@ -46,6 +47,7 @@ typedef struct IronpageTicket
 	char	   *history;
 	uint32		voters;			/* or IRONPAGE_VOTERS_UNKNOWN */
 	bool		needs_lease;	/* another machine may take the branch over (lease.c) */
+	uint64		replica_xmin;	/* the oldest that a replica had reported before this start, or 0 (feedback.c) */
 } IronpageTicket;
 
 /* Nothing commits until a safekeeper shows a membership. The addresses only serve to find the members. */
@@ -98,6 +100,7 @@ typedef enum IronpageCounter
 	IPC_CREATED_FORKS,			/* forks that got their files on first use */
 	IPC_ROUND_TRIPS,			/* fetches that were sent only when their first page was needed */
 	IPC_PREWARMED_PAGES,		/* pages that the janitor fetched; they count nowhere else */
+	IPC_SKIPPED_RECORDS,		/* records that a replica has left to the pageserver */
 	IPC_COUNT
 } IronpageCounter;
 
@@ -150,6 +153,9 @@ typedef struct IronpageShared
 	pg_atomic_uint64 ingested_lsn;	/* how far the pageserver has ingested WAL; goes back when it restarts */
 	pg_atomic_uint64 disk_consistent_lsn;
 	pg_atomic_uint64 horizon;	/* max(X, last-written LSNs of all dropped blocks): a fetched page is at least this new */
+	pg_atomic_uint64 applied_lsn;	/* a standby reads pages as of this LSN: X, or the end of a replica's last record */
+	pg_atomic_uint64 replaying_lsn; /* the end of the record that a replica is replaying, or else applied_lsn */
+	pg_atomic_uint64 replica_xmin;	/* on a primary: the oldest xmin of its replicas, or 0 */
 	pg_atomic_uint64 init_generation;	/* increased when an init fork is created or removed */
 	pg_atomic_uint64 vacuum_generation; /* see janitor.c */
 	pg_atomic_uint64 last_pass_unacked; /* blocks that the janitor's last pass could not drop, by reason */

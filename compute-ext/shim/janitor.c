@@ -8,6 +8,7 @@
  */
 #include "ahead.h"
 #include "monitor.h"
+#include "replica.h"
 
 #include <fcntl.h>
 #include <unistd.h>
@@ -428,6 +429,7 @@ ask_pageserver(void)
 	pg_atomic_write_u64(&ironpage_shared->disk_consistent_lsn, ingest.disk_consistent_lsn);
 	ironpage_note_ingest(ingest.stopped);
 	ironpage_note_limit(ingest.limit_bytes_per_s, ingest.limit_reason);
+	ironpage_feedback_note(ingest.replica_xmin);
 }
 
 void

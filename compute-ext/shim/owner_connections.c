@@ -67,6 +67,9 @@ is_limited(void)
 	bool		is_outside = !IsTransactionState();
 	bool		is_superuser;
 
+	/* A replica's WAL receiver has neither a role nor a database, and only the supervisor chooses where it connects. */
+	if (MyBackendType == B_WAL_RECEIVER)
+		return false;
 	if (is_outside)
 		StartTransactionCommand();
 	is_superuser = superuser_arg(ironpage_acting_role());

@@ -7,6 +7,7 @@
 #include "ahead.h"
 #include "connection.h"
 #include "monitor.h"
+#include "replica.h"
 
 #include <unistd.h>
 
@@ -96,10 +97,20 @@ wait_for_better_times(Patience *patience, const IronpageKey *key, const char *tr
 int
 ironpage_encode_request(uint64 id, const IronpageKey *key, uint32 count, XLogRecPtr not_modified_since, uint8 *request)
 {
+	XLogRecPtr	skipped = ironpage_skipped_until(*key, count);
 	/* 0 asks for the newest. */
-	XLogRecPtr	lsn = ironpage_ticket.read_only ? ironpage_ticket.start_lsn : InvalidXLogRecPtr;
+	XLogRecPtr	lsn = InvalidXLogRecPtr;
 	uint8		flags = id >> SEQUENCE_BITS == 0 ? 0 : IRONPAGE_OF_STATEMENT | (ironpage_statement_trace() ? IRONPAGE_TRACED : 0);
 
+	if (ironpage_ticket.read_only)
+	{
+		not_modified_since = Max(not_modified_since, skipped);
+		pg_read_barrier();
+		lsn = pg_atomic_read_u64(&ironpage_shared->applied_lsn);
+		lsn = Max(lsn, not_modified_since);
+	}
+	if (ironpage_ticket.is_replica)
+		flags |= IRONPAGE_OF_REPLICA;
 	return ironpage_rs_encode_get_pages(id, flags, pg_atomic_read_u64(&ironpage_shared->term), key, count, lsn,
 										not_modified_since, SERVER_WAIT_MS, request, REQUEST_BYTES_MAX);
 }
@@ -144,6 +155,7 @@ ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_sin
 		uint8		request[REQUEST_BYTES_MAX];
 		IronpageReply reply = {0};
 		uint64		id = ironpage_connection_next_id(ironpage_statement_id());
+		XLogRecPtr	applied = pg_atomic_read_u64(&ironpage_shared->applied_lsn);
 		int			length = ironpage_encode_request(id, key, count, not_modified_since, request);
 
 		if (!exchange(id, request, length, &reply, key, ANSWER_TIMEOUT_MS))
@@ -159,6 +171,9 @@ ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_sin
 			wait_for_better_times(&patience, key, reply.message);
 			continue;
 		}
+		/* A replica has gone on during the request, and so has the history that the pageserver keeps for it. */
+		if (reply.kind == REPLY_ERROR && reply.code == ERROR_OUT_OF_RANGE && applied != pg_atomic_read_u64(&ironpage_shared->applied_lsn))
+			continue;
 		/* The damaged page may be one that was only likely to be read next, so ask for the wanted page alone. */
 		if (reply.kind == REPLY_ERROR && count > 1)
 		{
@@ -174,8 +189,7 @@ ironpage_fetch(const IronpageKey *key, uint32 count, XLogRecPtr not_modified_sin
 						reply.kind == REPLY_PAGES && reply.count == count ? "it sent an older state" :
 						"it sent an unexpected answer"),
 				 ironpage_ticket.read_only
-				 ? errdetail("It was asked for the state at %X/%X.%s", LSN_FORMAT_ARGS(ironpage_ticket.start_lsn),
-							 ironpage_statement_mention())
+				 ? errdetail("It was asked for the state at %X/%X.%s", LSN_FORMAT_ARGS(applied), ironpage_statement_mention())
 				 : errdetail("It was asked for its newest state, at least %X/%X.%s", LSN_FORMAT_ARGS(not_modified_since),
 							 ironpage_statement_mention())));
 	}
@@ -248,18 +262,35 @@ complain_about_trust(void)
 						 ironpage_connection_trouble())));
 }
 
-bool
-ironpage_ask_ingest(IronpageIngest *ingest)
+static bool
+ask_ingest(bool wants_xmin, IronpageReply *reply)
 {
 	uint8		request[128];
-	IronpageReply reply = {0};
 	uint64		id = ironpage_connection_next_id(0);
 	/* Tells the pageserver how much WAL there is, so that it looks for a safekeeper with it, but does not wait for that. */
 	int			length = ironpage_rs_encode_ingest_status(id, pg_atomic_read_u64(&ironpage_shared->term),
-														  pg_atomic_read_u64(&ironpage_shared->commit_lsn), 0, request,
+														  pg_atomic_read_u64(&ironpage_shared->commit_lsn), wants_xmin, request,
 														  sizeof(request));
 
-	if (!exchange(id, request, length, &reply, NULL, STATUS_TIMEOUT_MS) || reply.kind != REPLY_INGEST)
+	*reply = (IronpageReply) {0};
+	return exchange(id, request, length, reply, NULL, STATUS_TIMEOUT_MS) && reply->kind == REPLY_INGEST;
+}
+
+bool
+ironpage_ask_ingest(IronpageIngest *ingest)
+{
+	/* The connection to a pageserver of an earlier release. Asked for the xmin, that one leaves out the limit on writes too. */
+	static uint64 earlier;
+	bool		wants_xmin = !ironpage_ticket.read_only && (earlier == 0 || earlier != ironpage_connection_number());
+	IronpageReply reply;
+	bool		is_answered = ask_ingest(wants_xmin, &reply);
+
+	if (is_answered && wants_xmin && reply.replica_xmin == XMIN_NOT_TOLD)
+	{
+		earlier = ironpage_connection_number();
+		is_answered = ask_ingest(false, &reply);
+	}
+	if (!is_answered)
 	{
 		complain_about_trust();
 		return false;
@@ -267,6 +298,7 @@ ironpage_ask_ingest(IronpageIngest *ingest)
 	ingest->last_record_lsn = reply.lsn;
 	ingest->disk_consistent_lsn = reply.disk_consistent_lsn;
 	ingest->limit_bytes_per_s = reply.limit_bytes_per_s;
+	ingest->replica_xmin = reply.replica_xmin == XMIN_NOT_TOLD ? 0 : reply.replica_xmin;
 	strlcpy(ingest->stopped, reply.message, IRONPAGE_REASON_SIZE);
 	strlcpy(ingest->limit_reason, reply.limit_reason, IRONPAGE_REASON_SIZE);
 	return true;

@@ -145,8 +145,12 @@ ironpage_compare(SMgrRelation reln, ForkNumber fork, BlockNumber block, const ch
 	ironpage_count(IPC_PARANOID_READS);
 	if (CritSectionCount > 0)
 		return;
+	/* A replica's page may have a part of a record, or be a page of a visibility map that redo has only initialised. */
+	if (ironpage_ticket.is_replica && (entry->written.lwlsn > pg_atomic_read_u64(&ironpage_shared->applied_lsn) ||
+									   ironpage_rs_standing_pin(&entry->key, page) == IPV_PIN_VM))
+		return;
 
-	if (entry->written.lwlsn != 0)
+	if (entry->written.lwlsn != 0 && !ironpage_ticket.read_only)
 		XLogFlush(entry->written.lwlsn);
 	memcpy(local.data, page, BLCKSZ);
 	fetched = ironpage_fetch(&entry->key, 1, Max(entry->written.lwlsn, pg_atomic_read_u64(&ironpage_shared->horizon)));

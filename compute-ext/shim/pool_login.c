@@ -188,7 +188,7 @@ timeline(void)
 {
 	static const char none[IRONPAGE_ID_SIZE];
 
-	return ironpage_ticket.read_only ? none : (const char *) ironpage_ticket.timeline;
+	return ironpage_ticket.read_only && !ironpage_ticket.is_replica ? none : (const char *) ironpage_ticket.timeline;
 }
 
 void

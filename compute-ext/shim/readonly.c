@@ -1,5 +1,5 @@
 /*
- * readonly.c: keeps a read-only endpoint a hot standby at its start LSN until it is stopped.
+ * readonly.c: keeps a read-only endpoint or a replica a hot standby until it is stopped.
  *
  * Stock Postgres does the work: a standby without a source of WAL waits forever, answers reads and refuses writes. Only
  * a promotion would end that. A promoted server would write WAL that no safekeeper gets, and acknowledge commits that
@@ -73,6 +73,11 @@ object_access(ObjectAccessType access, Oid class, Oid object, int part, void *ar
 {
 	if (previous_object_access)
 		previous_object_access(access, class, object, part, argument);
+	if (access == OAT_FUNCTION_EXECUTE && object == F_PG_PROMOTE && ironpage_ticket.is_replica)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("a read replica cannot be promoted"),
+				 errhint("Start a read-write endpoint on the branch instead. It copies no data, and has every commit.")));
 	if (access == OAT_FUNCTION_EXECUTE && object == F_PG_PROMOTE && ironpage_ticket.read_only)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),

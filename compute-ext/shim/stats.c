@@ -52,6 +52,7 @@ const char *const ironpage_counter_names[IPC_COUNT] = {
 	[IPC_CREATED_FORKS] = "created_forks",
 	[IPC_ROUND_TRIPS] = "round_trips",
 	[IPC_PREWARMED_PAGES] = "prewarmed_pages",
+	[IPC_SKIPPED_RECORDS] = "skipped_records",
 };
 
 uint64

@@ -4,11 +4,12 @@
  * A page is stored only if, under the block's lock, the block is not in the map, the page is not older than the horizon,
  * and the file is long enough. Otherwise another process may have written the block, the janitor may have dropped it
  * again, and a late reply would bring back the past. The block may be in shared buffers, even with changes: that buffer
- * will be written later, and until then nobody reads the file.
+ * will be written later, and until then nobody reads the file. A replica must not have skipped a later record for the block.
  *
  * No read needs the copy, so an error such as a full disk is only logged.
  */
 #include "ahead.h"
+#include "replica.h"
 
 #include <unistd.h>
 
@@ -94,6 +95,7 @@ store_group(const Segment *segment, const IronpageKey *first, const IronpageFetc
 	RelFileLocatorBackend relation = {{first->tablespace, first->database, first->relation}, INVALID_PROC_NUMBER};
 	uint32		crcs[IRONPAGE_GROUP];
 	bool		missing[IRONPAGE_GROUP];
+	bool		wanted[IRONPAGE_GROUP];
 	IronpageKey key = *first;
 	IronpageLocked locked;
 	IronpageEntry entry;
@@ -108,14 +110,17 @@ store_group(const Segment *segment, const IronpageKey *first, const IronpageFetc
 
 	ironpage_lock_run(first, count, LW_EXCLUSIVE, &locked);
 	for (uint32 i = 0; i < count; i++, key.block++)
+	{
 		missing[i] = ironpage_rs_map_peek(ironpage_map, &key, &entry) == IRONPAGE_RS_MISSING;
+		wanted[i] = missing[i] && key.block < segment->end && fetched->lsn >= ironpage_skipped_until(key, 1);
+	}
 
 	/* With another generation, the relation may have become plain local storage (lock_remote_blocks in smgr.c). */
 	is_current = fetched->lsn >= pg_atomic_read_u64(&ironpage_shared->horizon) &&
 		generation == pg_atomic_read_u64(&ironpage_shared->init_generation);
 	for (uint32 start = 0, end; is_current && start < count; start = end + 1)
 	{
-		for (end = start; end < count && missing[end] && first->block + end < segment->end;)
+		for (end = start; end < count && wanted[end];)
 			end++;
 		key.block = first->block + start;
 		if (end > start)
@@ -165,7 +170,8 @@ ironpage_store_find(const IronpageEntry *entry)
 	uint32		number = entry->key.block - last.first.block;
 
 	if (number >= last.fetched.count || !ironpage_same_fork(&entry->key, &last.first) || entry->written.local ||
-		entry->written.crc != crc_of(&last.fetched, number) || last.fetched.lsn < pg_atomic_read_u64(&ironpage_shared->horizon))
+		entry->written.crc != crc_of(&last.fetched, number) || last.fetched.lsn < pg_atomic_read_u64(&ironpage_shared->horizon) ||
+		last.fetched.lsn < ironpage_skipped_until(entry->key, 1))
 		return NULL;
 	return last.fetched.pages + (size_t) number * BLCKSZ;
 }

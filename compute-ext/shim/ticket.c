@@ -60,7 +60,7 @@ read_only_of(const char *text, size_t length)
 {
 	const char *value = value_of(text, length, "mode");
 
-	if (strcmp(value, "read-only") == 0)
+	if (strcmp(value, "read-only") == 0 || strcmp(value, "replica") == 0)
 		return true;
 	if (strcmp(value, "primary") != 0)
 		malformed("mode");
@@ -166,6 +166,7 @@ ironpage_ticket_consume(void)
 			text[i] = '\0';
 
 	ironpage_ticket.read_only = read_only_of(text, length);
+	ironpage_ticket.is_replica = strcmp(value_of(text, length, "mode"), "replica") == 0;
 	ironpage_ticket.term = number_of(text, length, "term");
 	ironpage_ticket.start_lsn = lsn_of(text, length, "start_lsn");
 	id_of(text, length, "tenant", ironpage_ticket.tenant);
@@ -175,6 +176,7 @@ ironpage_ticket_consume(void)
 	/* These lines are there only if they apply. */
 	ironpage_ticket.copy = find_value(text, length, "copy") != NULL ? (int64) number_of(text, length, "copy") : -1;
 	ironpage_ticket.followed = find_value(text, length, "followed") != NULL;
+	ironpage_ticket.replica_xmin = find_value(text, length, "replica_xmin") != NULL ? number_of(text, length, "replica_xmin") : 0;
 	if (!ironpage_ticket.read_only)
 	{
 		ironpage_ticket.history = strdup(value_of(text, length, "history"));

@@ -20,6 +20,7 @@
 #include "owner.h"
 #include "pool.h"
 #include "postmaster/bgwriter.h"
+#include "replica.h"
 #include "replication.h"
 #include "storage/lmgr.h"
 #include "tcop/pquery.h"
@@ -372,6 +373,7 @@ client_authentication(struct Port *port, int status)
 	if (status != STATUS_OK)
 		return;
 	ironpage_replication_admit();
+	ironpage_feedback_wait();
 	ironpage_followed_wait();
 	ironpage_adoption_wait();
 	ironpage_pool_authenticated();

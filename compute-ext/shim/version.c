@@ -5,6 +5,7 @@
 
 #include <fcntl.h>
 
+#include "access/heapam_xlog.h"
 #include "miscadmin.h"
 #include "replication/walreceiver.h"
 #include "replication/walsender_private.h"
@@ -400,3 +401,24 @@ const char *const ironpage_newer_fixed_settings[] = {
 #endif
 	NULL
 };
+
+bool
+ironpage_is_pruning(uint8 kind, const char *data, TransactionId *conflict)
+{
+#if PG_VERSION_NUM < 170000
+	/* Both records begin with the transaction id. */
+	if (kind == XLOG_HEAP2_PRUNE || kind == XLOG_HEAP2_FREEZE_PAGE)
+		memcpy(conflict, data, sizeof(*conflict));
+#if PG_VERSION_NUM < 160000
+	if (kind == XLOG_HEAP2_FREEZE_PAGE)
+		TransactionIdRetreat(*conflict);
+#endif
+	return kind == XLOG_HEAP2_PRUNE || kind == XLOG_HEAP2_FREEZE_PAGE || kind == XLOG_HEAP2_VACUUM;
+#else
+	if (kind != XLOG_HEAP2_PRUNE_ON_ACCESS && kind != XLOG_HEAP2_PRUNE_VACUUM_SCAN && kind != XLOG_HEAP2_PRUNE_VACUUM_CLEANUP)
+		return false;
+	if (((const xl_heap_prune *) data)->flags & XLHP_HAS_CONFLICT_HORIZON)
+		memcpy(conflict, data + SizeOfHeapPrune, sizeof(*conflict));
+	return true;
+#endif
+}

@@ -66,6 +66,8 @@ typedef PGAlignedBlock PGIOAlignedBlock;
 #define ironpage_is_slot_lost(data)			((data)->invalidated_at != InvalidXLogRecPtr && (data)->restart_lsn == InvalidXLogRecPtr)
 #define ironpage_invalidate_slots_before(segment) InvalidateObsoleteReplicationSlots(segment)
 
+#define ironpage_resolve_conflict(xid, file) ResolveRecoveryConflictWithSnapshot(xid, file)
+
 #define IRONPAGE_CREATEROLE_IS_UNLIMITED	true
 #define IRONPAGE_USERS_CAN_SUBSCRIBE		false
 
@@ -98,6 +100,9 @@ extern void mdzeroextend(SMgrRelation reln, ForkNumber fork, BlockNumber first, 
 #define ironpage_is_slot_lost(data)			((data)->invalidated != RS_INVAL_NONE)
 #define ironpage_invalidate_slots_before(segment) \
 	InvalidateObsoleteReplicationSlots(RS_INVAL_WAL_REMOVED, segment, InvalidOid, InvalidTransactionId)
+
+/* The flag only matters to logical slots, and a replica has none. */
+#define ironpage_resolve_conflict(xid, file) ResolveRecoveryConflictWithSnapshot(xid, false, file)
 
 #define IRONPAGE_CREATEROLE_IS_UNLIMITED	false
 #define IRONPAGE_USERS_CAN_SUBSCRIBE		true
@@ -158,6 +163,7 @@ extern void mdwritev(SMgrRelation reln, ForkNumber fork, BlockNumber first, cons
 #define ironpage_is_session(proc)		(!(proc)->isBackgroundWorker)
 #define ironpage_acquire_slot(name)		ReplicationSlotAcquire(name, true)
 #define ironpage_smgrtruncate			smgrtruncate2
+#define ProcessStartupProcInterrupts	HandleStartupProcInterrupts
 
 #define IRONPAGE_EXECUTOR_RUN_PARAMETERS	QueryDesc *query, ScanDirection direction, uint64 count, bool execute_once
 #define IRONPAGE_EXECUTOR_RUN_ARGUMENTS		query, direction, count, execute_once
@@ -223,6 +229,12 @@ extern void ironpage_gate_slot_changes(struct WalReceiverFunctionsType *function
 
 /* Keeps users' login triggers and limits on transactions away from a session that works for Ironpage. */
 extern void ironpage_shield_session(void);
+
+/*
+ * Returns whether a record of RM_HEAP2_ID prunes, vacuums or freezes its page. If snapshots on a standby can conflict with it, this
+ * sets `conflict` to what its redo passes to ResolveRecoveryConflictWithSnapshot().
+ */
+extern bool ironpage_is_pruning(uint8 kind, const char *data, TransactionId *conflict);
 
 /* The settings that settings.c protects only in this version. The list ends with NULL. */
 extern const char *const ironpage_newer_fixed_settings[];

@@ -26,6 +26,7 @@
 #include "postmaster/bgworker.h"
 #include "postmaster/interrupt.h"
 #include "postmaster/postmaster.h"
+#include "replica.h"
 #include "replication.h"
 #include "replication/slot.h"
 #include "replication/syncrep.h"
@@ -444,6 +445,7 @@ become_walsender(void)
 	}
 	else
 		ironpage_acquire_slot(IRONPAGE_PROPOSER_SLOT);
+	ironpage_feedback_apply();
 	ironpage_shared->walproposer_pid = MyProcPid;
 
 	SyncRepInitConfig();

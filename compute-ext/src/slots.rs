@@ -54,6 +54,7 @@ fn message(change: &Change, name: &str, state: &[u8]) -> Result<Option<Vec<u8>>,
     Ok(Some(FileChange::Written { path, head, chunks: (0..).zip(bytes.chunks(CHUNK_BYTES)).collect() }.encode()))
 }
 
+#[expect(clippy::disallowed_methods, reason = "a process of Postgres may block, and no simulator runs it")]
 fn read(path: &str) -> Result<Option<Vec<u8>>, String> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

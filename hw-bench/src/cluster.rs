@@ -68,9 +68,7 @@ impl Cluster {
 
     /// The Postgres that runs on a branch.
     pub fn server_of(&self, branch: &str) -> anyhow::Result<Server> {
-        let text = self.ironpage(&["connstr", branch])?;
-        let port = text.trim().rsplit_once(':').and_then(|(_, end)| end.split('/').next()?.parse().ok());
-        Ok(Server { port: port.with_context(|| format!("no port in '{}'", text.trim()))?, database: "postgres" })
+        Server::at(&self.ironpage(&["connstr", branch])?)
     }
 
     /// Address of the first process of this kind, where it accepts frames.

@@ -16,6 +16,12 @@ pub struct Server {
 }
 
 impl Server {
+    /// The server of an endpoint's connection string.
+    pub fn at(uri: &str) -> anyhow::Result<Server> {
+        let port = uri.trim().rsplit_once(':').and_then(|(_, end)| end.split('/').next()?.parse().ok());
+        Ok(Server { port: port.with_context(|| format!("no port in '{}'", uri.trim()))?, database: "postgres" })
+    }
+
     /// Another database on the same server.
     pub fn of(self, database: &'static str) -> Server {
         Server { database, ..self }
@@ -89,18 +95,29 @@ impl Stock {
         stock.pg_ctl_start(&primary)?;
         let names: Vec<_> = (1..=standbys).map(|number| format!("standby{number}")).collect();
         for (name, own_port) in names.iter().zip(port + 1..) {
-            let copy = base.join(name);
-            let connection = format!("host=127.0.0.1 port={port} user=postgres application_name={name}");
-            run(stock.tool("pg_basebackup").args(["-R", "-X", "stream", "-c", "fast", "-d", &connection, "-D"]).arg(&copy))?;
-            append(&copy.join("postgresql.conf"), &format!("port={own_port}\n"))?;
-            stock.directories.push(copy.clone());
-            stock.pg_ctl_start(&copy)?;
+            stock.directories.push(base.join(name));
+            stock.start_standby(&base.join(name), name, own_port)?;
         }
         if !names.is_empty() {
             stock.server.sql(options, &format!("alter system set synchronous_standby_names = 'ANY 1 ({})'", names.join(", ")))?;
             stock.server.sql(options, "select pg_reload_conf()")?;
         }
         Ok(stock)
+    }
+
+    fn start_standby(&self, directory: &Path, name: &str, port: u16) -> anyhow::Result<()> {
+        let connection = format!("host=127.0.0.1 port={} user=postgres application_name={name}", self.server.port);
+        run(self.tool("pg_basebackup").args(["-R", "-X", "stream", "-c", "fast", "-d", &connection, "-D"]).arg(directory))?;
+        append(&directory.join("postgresql.conf"), &format!("port={port}\n"))?;
+        self.pg_ctl_start(directory)
+    }
+
+    /// Does `work` with one more standby, on the next port. No commit waits for it.
+    pub fn with_new_standby<T>(&self, work: impl FnOnce(Server) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let server = Server { port: self.server.port + self.directories.len() as u16, ..self.server };
+        let standby = Stock { bindir: self.bindir.clone(), directories: vec![self.primary()?.with_file_name("new")], server };
+        self.start_standby(standby.primary()?, "new", server.port)?;
+        work(server)
     }
 
     fn tool(&self, program: &str) -> Command {

@@ -8,6 +8,7 @@ use ironpage_layout::{TenantId, TimelineId};
 pub fn owns(scope: &Scope, (tenant, timeline): (TenantId, TimelineId), record: Option<&BranchRecord>) -> bool {
     match scope {
         Scope::Branch(own) => (own.tenant, own.timeline) == (tenant, timeline),
+        Scope::Replica(own) => (own.tenant, own.timeline) == (tenant, timeline),
         Scope::Snapshot(own) => record.is_some_and(|it| {
             (it.tenant, it.kind, &it.name) == (own.tenant, BranchKind::Snapshot, &own.name)
                 && (it.ancestor, it.start_lsn) == (Some(own.of.timeline), own.of.lsn)
@@ -20,6 +21,7 @@ pub fn owns(scope: &Scope, (tenant, timeline): (TenantId, TimelineId), record: O
 pub fn home(scope: &Scope) -> Option<(TenantId, &str)> {
     match scope {
         Scope::Branch(own) => Some((own.tenant, &own.name)),
+        Scope::Replica(own) => Some((own.tenant, &own.name)),
         Scope::Snapshot(own) => Some((own.tenant, &own.name)),
         Scope::Admin | Scope::Metrics => None,
     }

@@ -194,7 +194,7 @@ pub fn tool(program: &str) -> Command {
     let mut command = Command::new(crate::postgres::program(program));
     command.current_dir("/").stdin(Stdio::null()).env("PGCONNECT_TIMEOUT", "10").env("LC_ALL", "C.UTF-8");
     if let Some((uid, gid)) = postgres_user() {
-        command.uid(uid).gid(gid);
+        command.uid(uid).gid(gid).env_remove("HOME");
     }
     command
 }

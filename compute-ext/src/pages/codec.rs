@@ -3,7 +3,9 @@
 use ironpage_layout::id::{TenantId, Term, TimelineId};
 use ironpage_layout::rel::PAGE_SIZE;
 use ironpage_layout::wire::hello::{Hello, HelloReply, Role};
-use ironpage_layout::wire::pages::{Class, GetPages, GetWal, IngestStatus, IngestStatusReply, Pages, WalPart, WriteLimit};
+use ironpage_layout::wire::pages::{
+    Class, Feedback, GetPages, GetWal, IngestStatus, IngestStatusReply, Pages, WalPart, WriteLimit,
+};
 use ironpage_layout::wire::statement::StatementId;
 use ironpage_layout::wire::{ErrorCode, HEADER_SIZE, Kind, RemoteError, WireError, encode_frame, split_unchecked_frame};
 use zerocopy::little_endian::{U32, U64};
@@ -34,6 +36,8 @@ pub enum Reply<'a> {
         /// Why ingest cannot take the next record; empty if it can.
         stopped: &'a str,
         limit: Option<WriteLimit<'a>>,
+        /// As in [`Feedback`]. `None` if the reply was none.
+        replica_xmin: Option<u64>,
     },
     Wal {
         begin: u64,
@@ -78,6 +82,8 @@ pub struct Label {
 
 // IRONPAGE_OF_STATEMENT, IRONPAGE_TRACED and SEQUENCE_BITS in the shim.
 const _: () = assert!(GetPages::OF_STATEMENT == 2 && GetPages::TRACED == 1 && StatementId::SEQUENCE_BITS == 16);
+// IRONPAGE_OF_REPLICA and ERROR_OUT_OF_RANGE.
+const _: () = assert!(GetPages::OF_REPLICA == 4 && ErrorCode::OutOfRange as u32 == 6);
 
 /// Asks for `count` blocks from `key` on.
 pub fn encode_get_pages(label: Label, term: Term, key: &BlockKey, count: u32, version: Version, wait_ms_max: u32) -> Vec<u8> {
@@ -100,11 +106,11 @@ pub fn encode_get_pages(label: Label, term: Term, key: &BlockKey, count: u32, ve
     out
 }
 
-pub fn encode_ingest_status(request_id: u64, term: Term, wait_for: u64, wait_ms_max: u32) -> Vec<u8> {
+pub fn encode_ingest_status(request_id: u64, term: Term, wait_for: u64, wants_xmin: bool) -> Vec<u8> {
     let request = IngestStatus {
         wait_for: U64::new(wait_for),
-        wait_ms_max: U32::new(wait_ms_max),
-        ask_why: U32::new(IngestStatus::ASK_LIMIT),
+        wait_ms_max: U32::ZERO,
+        ask_why: U32::new(if wants_xmin { IngestStatus::ASK_FEEDBACK } else { IngestStatus::ASK_LIMIT }),
     };
     let mut out = Vec::new();
     encode_frame(&mut out, Kind::IngestStatus, request_id, term, |out| request.encode(out));
@@ -141,13 +147,18 @@ pub fn decode_reply(bytes: &[u8]) -> Result<Option<Next<'_>>, WireError> {
                 pages,
             }
         }
-        Kind::IngestStatusReply => {
+        kind @ (Kind::IngestStatusReply | Kind::Feedback) => {
+            let (replica_xmin, payload) = match kind {
+                Kind::Feedback => Feedback::decode_prefix(payload).map(|(feedback, rest)| (Some(feedback.xmin.get()), rest))?,
+                _ => (None, payload),
+            };
             let (status, stopped, limit) = IngestStatusReply::decode_with(payload)?;
             Reply::Ingest {
                 last_record_lsn: status.last_record_lsn.get(),
                 disk_consistent_lsn: status.disk_consistent_lsn.get(),
                 stopped,
                 limit,
+                replica_xmin,
             }
         }
         Kind::WalPart => WalPart::decode_prefix(payload).map(|(part, bytes)| Reply::Wal { begin: part.begin.get(), bytes })?,
@@ -250,7 +261,7 @@ mod tests {
     #[test]
     fn no_bytes_make_it_panic() {
         let mut seed = 0x9E37_79B9_7F4A_7C15u64;
-        let good = [pages_frame(&[[5; PAGE_SIZE]]), encode_ingest_status(1, Term(1), 0, 0)];
+        let good = [pages_frame(&[[5; PAGE_SIZE]]), encode_ingest_status(1, Term(1), 0, false)];
         for round in 0..2000 {
             let mut bytes = good[round % 2].clone();
             for _ in 0..3 {

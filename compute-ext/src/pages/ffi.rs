@@ -22,6 +22,8 @@ pub struct FlatReply {
     pub disk_consistent_lsn: u64,
     /// `u64::MAX` if there is no limit.
     pub limit_bytes_per_s: u64,
+    /// `u64::MAX` if the reply does not tell it.
+    pub replica_xmin: u64,
     pub relation_blocks: u32,
     pub slow_down: u32,
     /// Where its pages begin in the input, and how many there are. The same for bytes of WAL.
@@ -110,12 +112,12 @@ pub unsafe extern "C" fn ironpage_rs_encode_ingest_status(
     request_id: u64,
     term: u64,
     wait_for: u64,
-    wait_ms_max: u32,
+    wants_xmin: bool,
     out: *mut u8,
     room: u32,
 ) -> i32 {
     // SAFETY: the caller's promise.
-    guard(|| unsafe { copy_out(&codec::encode_ingest_status(request_id, Term(term), wait_for, wait_ms_max), out, room) })
+    guard(|| unsafe { copy_out(&codec::encode_ingest_status(request_id, Term(term), wait_for, wants_xmin), out, room) })
 }
 
 /// # Safety
@@ -166,7 +168,8 @@ pub unsafe extern "C" fn ironpage_rs_decode_reply(bytes: *const u8, length: u32,
                 flat.pages_at = (taken - pages.len()) as u32;
                 flat.count = (pages.len() / PAGE_SIZE) as u32;
             }
-            Reply::Ingest { last_record_lsn, disk_consistent_lsn, stopped, limit } => {
+            Reply::Ingest { last_record_lsn, disk_consistent_lsn, stopped, limit, replica_xmin } => {
+                flat.replica_xmin = replica_xmin.unwrap_or(u64::MAX);
                 flat.kind = 3;
                 put_message(&mut flat.message, stopped);
                 flat.lsn = last_record_lsn;

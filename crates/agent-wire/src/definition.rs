@@ -53,8 +53,8 @@ pub struct Definition {
     /// The names that the pageserver knows.
     pub tenant: String,
     pub branch: String,
-    /// The moment that a read-only endpoint shows. It never changes.
-    pub at: Option<PointInTime>,
+    /// `None` if the endpoint writes to its branch. It never changes.
+    pub at: Option<View>,
     pub gate: Gate,
     /// New limits apply at once, and Postgres's memory settings at the next start.
     pub size: Size,
@@ -139,6 +139,22 @@ pub struct PointInTime {
     pub timeline: TimelineId,
     #[serde(with = "text")]
     pub lsn: Lsn,
+}
+
+/// What an endpoint shows that does not write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum View {
+    /// The newest state of its branch: it is a read replica.
+    Head,
+    #[serde(untagged)]
+    At(PointInTime),
+}
+
+impl View {
+    pub fn point(self) -> Option<PointInTime> {
+        if let View::At(point) = self { Some(point) } else { None }
+    }
 }
 
 /// Whether the proxy's clients get in. The control plane always does.

@@ -23,7 +23,7 @@ pub mod tunnel;
 
 pub use client::{Agent, Error};
 pub use definition::{
-    Access, Adoption, Definition, EndpointId, Gate, Ownership, PointInTime, Pool, PoolMode, Range, Restriction, Size,
+    Access, Adoption, Definition, EndpointId, Gate, Ownership, PointInTime, Pool, PoolMode, Range, Restriction, Size, View,
 };
 pub use message::{
     Admission, Answer, Code, Connections, Counts, Following, Keeps, Number, PinnedSession, PoolLimits, PoolState, Proxies,

@@ -4,16 +4,17 @@ use crate::sql::Row;
 use std::time::Duration;
 
 /// Sessions in the state `disabled` have turned `track_activities` off, so they may be running anything. The slot `ironpage` is the
-/// extension's own. Logical slots survive a stop, so they only count while they are in use. The application names are [`ironpage_agent_wire::OBSERVER`] and that of [`crate::vacuum`].
+/// extension's own. Logical slots survive a stop, so they only count while they are in use. On a standby, subscriptions and prepared
+/// transactions are those of its primary. The application names are [`ironpage_agent_wire::OBSERVER`] and that of [`crate::vacuum`].
 pub const QUERY: &str = "select \
     count(*) filter (where state in ('active', 'fastpath function call')), \
     (extract(epoch from clock_timestamp() - max(state_change)) * 1000)::int8, \
     count(*) filter (where state like 'idle in transaction%'), \
     count(*) filter (where state = 'disabled'), \
-    (select count(*) from pg_subscription where subenabled), \
+    (select count(*) from pg_subscription where subenabled and not pg_is_in_recovery()), \
     greatest((select count(*) from pg_stat_activity where backend_type = 'walsender'), \
         (select count(*) from pg_replication_slots where slot_name <> 'ironpage' and (active or slot_type = 'physical'))), \
-    (select count(*) from pg_prepared_xact()), \
+    (select count(*) from pg_prepared_xact() where not pg_is_in_recovery()), \
     (select count(*) from pg_stat_activity where backend_type = 'autovacuum worker' and query like 'autovacuum:%'), \
     case when current_setting('shared_preload_libraries') not like '%pg_cron%' then '0' \
         else (select coalesce(current_setting('ironpage.active_cron_jobs', true), '0') from pg_database \

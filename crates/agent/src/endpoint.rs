@@ -377,7 +377,7 @@ impl Endpoint {
         self.suspend()?;
         let (record, specification) = (self.record(), self.specification()?);
         specification
-            .at
+            .point()
             .filter(|_| !self.context.is_member)
             .map_or(Ok(()), |_| lease::release(&specification))
             .map_err(refusal)?;
@@ -447,7 +447,10 @@ impl Endpoint {
         let specification = self.specification()?;
         let (api, tenant) = (specification.api_with_patience(PAGESERVER_PATIENCE), &specification.tenant);
         let present = || api.catalog(tenant, &specification.branch, None);
-        specification.at.map_or_else(present, |point| lease::catalog(&api, tenant, &specification.name, point)).map_err(refusal)
+        specification
+            .point()
+            .map_or_else(present, |point| lease::catalog(&api, tenant, &specification.name, point))
+            .map_err(refusal)
     }
 }
 

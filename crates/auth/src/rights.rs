@@ -16,7 +16,7 @@ pub enum Rights {
 pub enum Reach {
     /// It may read and write all of it.
     Whole,
-    /// It may read up to here, because its own branch begins here.
+    /// It may read up to here, because its own branch begins here. A replica may read all of it.
     Until(Lsn),
 }
 
@@ -52,6 +52,7 @@ impl Rights {
             Scope::Branch(own) if own.tenant == tenant => {
                 own.inherits.filter(|from| from.timeline == timeline).map(|from| Reach::Until(from.lsn))
             }
+            Scope::Replica(own) if (own.tenant, own.timeline) == (tenant, timeline) => Some(Reach::Until(Lsn::MAX)),
             _ => None,
         };
         reach.ok_or_else(|| beyond(scope, &format!("access to timeline {timeline}")))

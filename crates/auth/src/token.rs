@@ -30,6 +30,20 @@ pub enum Scope {
     Branch(Branch),
     /// A read-only endpoint.
     Snapshot(Snapshot),
+    /// A read replica. It reads the pages and the WAL of a branch, and has no term.
+    Replica(Replica),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Replica {
+    #[serde(with = "text")]
+    pub tenant: TenantId,
+    /// As in [`Branch`].
+    pub name: String,
+    #[serde(with = "text")]
+    pub timeline: TimelineId,
+    /// The name of its lease.
+    pub endpoint: String,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -68,6 +82,7 @@ impl fmt::Display for Scope {
             Scope::Metrics => f.write_str("metrics"),
             Scope::Branch(branch) => write!(f, "branch '{}' (timeline {})", branch.name, branch.timeline),
             Scope::Snapshot(snapshot) => write!(f, "snapshot '{}' at {}", snapshot.name, snapshot.of.lsn),
+            Scope::Replica(replica) => write!(f, "replica '{}' of branch '{}'", replica.endpoint, replica.name),
         }
     }
 }

@@ -143,6 +143,7 @@ fn from_record(catalogue: &Catalogue, record: &BranchRecord) -> Branch {
         disk_size: 0,
         stopped: None,
         slots: Vec::new(),
+        replicas: Vec::new(),
     }
 }
 

@@ -97,7 +97,8 @@ pub(crate) fn stop_all(cluster: &Cluster, how: Stop, mut uploads: Uploads) -> Re
     }
     for endpoint in cluster.settings.endpoints.iter().filter(|endpoint| machine.runs(endpoint)) {
         if how == Stop::Fast {
-            progress::line(&format!("endpoint {}: stopping, its WAL goes to a quorum first", endpoint.name));
+            let first = if endpoint.at.is_none() { ", its WAL goes to a quorum first" } else { "" };
+            progress::line(&format!("endpoint {}: stopping{first}", endpoint.name));
         }
         let stopped = shutdown::stop_endpoint(&machine, endpoint, how);
         note(&format!("endpoint {}", endpoint.name), stopped.map_err(Error::from));

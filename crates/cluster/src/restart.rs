@@ -144,7 +144,7 @@ fn restart_all(cluster: &mut Cluster, programs: &Programs, signals: &Signals, cl
     follow::start_all(cluster)?;
     for endpoint in cluster.settings.endpoints.iter().filter(|endpoint| cluster.machine().runs(endpoint)) {
         // A stop gives up the moment, which may be older than the history by now.
-        if endpoint.at.is_some() {
+        if endpoint.point().is_some() {
             progress::line(&format!(
                 "note: endpoint {} is read-only and keeps running: stop and start it yourself",
                 endpoint.name

@@ -17,6 +17,9 @@ pub struct Endpoint {
     pub kind: EndpointKind,
     /// The point in time that a read-only endpoint shows.
     pub at_lsn: Option<String>,
+    /// How far a running replica is behind, as of about a second ago.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag: Option<ReplicaLag>,
     pub state: EndpointState,
     /// Why it has failed, or what its start waits for.
     pub message: Option<String>,
@@ -34,6 +37,16 @@ pub struct Endpoint {
     pub pool: Option<PoolState>,
     #[schema(format = DateTime)]
     pub created_at: String,
+}
+
+/// Committed WAL that a replica has not applied yet.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ReplicaLag {
+    /// The replica shows the commits up to here.
+    pub applied_lsn: String,
+    pub bytes: u64,
+    /// The age of its oldest part.
+    pub milliseconds: u64,
 }
 
 /// The clients of an endpoint's pooled address, and the backends of Postgres that they share.
@@ -64,12 +77,14 @@ pub struct PinnedSession {
     pub seconds: u64,
 }
 
-/// A branch has at most one read-write endpoint. A read-only endpoint shows one point in time, which never changes.
+/// A branch has at most one read-write endpoint. A read-only endpoint shows one point in time, which never changes. A replica
+/// is read-only too, and follows its branch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum EndpointKind {
     ReadWrite,
     ReadOnly,
+    Replica,
 }
 
 /// After `failed`, the next connection tries another start. `unknown` means that the server's agent does not answer.

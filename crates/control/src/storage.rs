@@ -71,7 +71,7 @@ pub async fn branches(app: &App, project_id: &str) -> Result<Vec<Branch>> {
 
 /// The roles and databases of a branch, at present or as a read-only endpoint of it shows them. This wakes no endpoint.
 pub async fn catalog(app: &App, branch: &rows::Branch, through: Option<&rows::Endpoint>) -> Result<Catalog> {
-    let (name, reader) = (branch.storage_name.clone(), through.and_then(|it| Some((it.id.clone(), it.moment?))));
+    let (name, reader) = (branch.storage_name.clone(), through.and_then(|it| Some((it.id.clone(), it.moment?.point()?))));
     let read = move |api: &Api, tenant: &str| match reader {
         Some((id, at)) => lease::catalog(api, tenant, &id, Point { timeline: at.timeline, lsn: at.lsn }),
         None => api.catalog(tenant, &name, None),

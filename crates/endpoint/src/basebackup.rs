@@ -12,7 +12,7 @@ use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::postgres::replication_origin::{self, Progress};
 use ironpage_layout::rel::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, PAGE_SIZE, SEGMENT_BLOCKS};
 use ironpage_layout::wire::Kind;
-use ironpage_layout::wire::basebackup::{ALL_PAGES, BaseBackup, BaseBackupEnd, Item};
+use ironpage_layout::wire::basebackup::{ALL_PAGES, BaseBackup, BaseBackupEnd, Item, LATEST};
 use ironpage_layout::wire::hello::Role;
 use ironpage_layout::{BlockNumber, Fork, Lsn, Major, Oid, RelTag, Term};
 use ironpage_storage_client::{Client, Identity, Peer};
@@ -36,12 +36,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 pub struct Received {
     /// pg_control as the pageserver keeps it.
     pub control: Vec<u8>,
+    pub lsn: Lsn,
     /// Start of the record that ends at the backup's LSN.
     pub prev_record_lsn: Lsn,
     /// Replication origins. A server with room for fewer does not start (StartupReplicationOrigin, origin.c).
     pub origins: usize,
-    /// Prepared transactions. A server with fewer max_prepared_transactions does not start (MarkAsPreparing, twophase.c).
-    pub prepared: usize,
+    /// The ids of prepared transactions. A server with room for fewer does not start (MarkAsPreparing, twophase.c).
+    pub prepared: Vec<u32>,
     /// The files that belong to the branch.
     pub files: KnownFiles,
     /// These are not written, and are not among `files`.
@@ -66,7 +67,12 @@ pub fn fetch(peer: &Peer, identity: Identity, term: Term, lsn: Lsn, data_dir: &D
     Ok(received)
 }
 
-/// Fetches the same with the pages of all relations, for a directory that needs no pageserver. If `data_dir` already
+/// Fetches the newest state, which is at `least` or later. This needs no term, and fences nobody.
+pub(crate) fn fetch_latest(peer: &Peer, identity: Identity, least: Lsn, data_dir: &DataDir) -> Result<Received> {
+    receive(peer, identity, Term(0), least, LATEST, data_dir)
+}
+
+/// Fetches a state with the pages of all relations, for a directory that needs no pageserver. If `data_dir` already
 /// has links for tablespaces, it follows them.
 pub fn fetch_all_pages(peer: &Peer, identity: Identity, lsn: Lsn, data_dir: &DataDir) -> Result<Received> {
     receive(peer, identity, Term(0), lsn, ALL_PAGES, data_dir)
@@ -94,6 +100,7 @@ fn receive(peer: &Peer, identity: Identity, term: Term, lsn: Lsn, flags: u32, da
             Kind::BaseBackupEnd => {
                 let end = BaseBackupEnd::decode(&payload).map_err(|error| peer.wire(error))?;
                 let broken = |why: String| Error::Endpoint(format!("the base backup from {} is incomplete: {why}", peer.name));
+                let lsn = if flags == LATEST { lsn.max(Lsn(end.lsn.get())) } else { lsn };
                 if end.items.get() != items || end.lsn.get() != lsn.0 {
                     let sent = (end.items.get(), Lsn(end.lsn.get()));
                     return Err(broken(format!(
@@ -101,12 +108,13 @@ fn receive(peer: &Peer, identity: Identity, term: Term, lsn: Lsn, flags: u32, da
                         sent.0, sent.1
                     )));
                 }
-                let (origins, prepared, of_branch) = (files.origins.len(), files.prepared, std::mem::take(&mut files.of_branch));
+                let (origins, prepared, of_branch) =
+                    (files.origins.len(), files.prepared.clone(), std::mem::take(&mut files.of_branch));
                 let slots = std::mem::take(&mut files.slots);
                 let forks = files.finish(flags)?;
                 let control = control.ok_or_else(|| broken("it has no pg_control".into()))?;
                 let prev_record_lsn = Lsn(end.prev_record_lsn.get());
-                return Ok(Received { control, prev_record_lsn, origins, prepared, files: of_branch, slots, forks });
+                return Ok(Received { control, lsn, prev_record_lsn, origins, prepared, files: of_branch, slots, forks });
             }
             other => return Err(client.unexpected(other, "BaseBackupItem").into()),
         }
@@ -127,7 +135,7 @@ struct Files<'a> {
     /// Unlogged relations: their main forks start as copies of their init forks.
     unlogged: BTreeSet<(Oid, Oid, Oid)>,
     origins: Vec<Progress>,
-    prepared: usize,
+    prepared: Vec<u32>,
     /// Files that belong to the branch.
     of_branch: KnownFiles,
     slots: SlotFiles,
@@ -148,7 +156,7 @@ impl<'a> Files<'a> {
             open: None,
             unlogged,
             origins: Vec::new(),
-            prepared: 0,
+            prepared: Vec::new(),
             of_branch: KnownFiles::new(),
             slots: SlotFiles::new(),
             sizes: Vec::new(),
@@ -199,7 +207,7 @@ impl<'a> Files<'a> {
                 Ok(())
             }
             Item::TwoPhase { xid, state } => {
-                self.prepared += 1;
+                self.prepared.push(xid);
                 // The file ends with the CRC-32C of what is before it (EndPrepare and RecreateTwoPhaseFile, twophase.c).
                 let crc = ironpage_layout::crc::crc32c(state).to_le_bytes();
                 let next_xid =

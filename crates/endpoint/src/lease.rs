@@ -51,7 +51,7 @@ pub fn snapshot_name(endpoint: &str) -> Result<String> {
 /// Whether the branch is the lease of that endpoint.
 pub fn is_lease_of(branch: &Branch, endpoint: &Specification) -> bool {
     branch.kind == Kind::Snapshot
-        && endpoint.at.is_some()
+        && endpoint.point().is_some()
         && branch.tenant == endpoint.tenant
         && branch.name.strip_prefix(PREFIX) == Some(&endpoint.name)
 }
@@ -105,7 +105,7 @@ pub fn catalog(api: &Api, tenant: &str, endpoint: &str, point: Point) -> Result<
 /// Makes the snapshot of a stopped endpoint last until its next start. The endpoint's own token does not allow that. If this fails, the
 /// next start makes another snapshot, or says why it cannot.
 pub fn keep(endpoint: &Specification) {
-    let Some(point) = endpoint.at else { return };
+    let Some(point) = endpoint.point() else { return };
     let kept = obtain(endpoint, point).and_then(|it| endpoint.api().set_ttl(&endpoint.tenant, &it.id.to_string(), None));
     if let Err(error) = kept {
         log::write(log::Level::Warn, &format!("endpoint {} may lose its point in time while asleep: {error}", endpoint.name));
@@ -120,7 +120,7 @@ pub fn release(endpoint: &Specification) -> Result<()> {
 
 /// Deletes the snapshot of an endpoint whose supervisor may have been killed. If that fails, the snapshot expires by itself.
 pub fn release_of_stopped(endpoint: &Specification) {
-    if endpoint.at.is_some()
+    if endpoint.point().is_some()
         && let Err(error) = release(endpoint)
     {
         progress::line(&format!("endpoint {}: cannot delete its snapshot, which expires by itself: {error}", endpoint.name));

@@ -5,8 +5,8 @@
 //!
 //! [`supervisor`] is the process that keeps one Postgres running. It wins a term (`launcher`), fetches a base backup
 //! (`basebackup`), writes the data directory (`wal`, `control`, `ticket`), and starts Postgres (`postgres`). A read-only
-//! endpoint needs no term: `lease` holds the moment that it shows, and `readonly` writes its data directory. All other
-//! programs use [`commands`], which speak to the supervisor by signals and through its state file.
+//! endpoint needs no term: `lease` holds the moment that it shows, and `readonly` writes its data directory. A `replica`
+//! has no term either, and follows its branch. All other programs use [`commands`], which speak to the supervisor by signals and through its state file.
 
 // This crate blocks, and no simulator runs it: it is not part of a daemon.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -48,6 +48,7 @@ pub mod programs;
 pub mod progress;
 pub mod random;
 mod readonly;
+mod replica;
 pub mod runs;
 mod server;
 mod settings;
@@ -64,5 +65,5 @@ mod wal;
 
 pub use clean_stop::has_only_copy;
 pub use error::{Error, Result};
-pub use specification::{Confinement, Point, Remote, Source, Specification};
+pub use specification::{Confinement, Point, Remote, Source, Specification, View};
 pub use ticket::SUBSCRIPTIONS_MARKER;

@@ -53,6 +53,17 @@ impl Place {
         Ok(was_followed || had_ancestor)
     }
 
+    /// Fails unless the branch is one that primaries write to.
+    pub fn check_replicable(&self) -> Result<()> {
+        let why = match self.branch.kind {
+            Kind::Branch | Kind::Backup => return Ok(()),
+            Kind::Snapshot | Kind::Archive => "never changes",
+            Kind::Follow => "follows another server",
+        };
+        let name = &self.branch.name;
+        Err(Error::Refused(format!("branch '{name}' {why}, so it cannot have replicas: start a read-only endpoint with --at")))
+    }
+
     /// The ids by which daemons and the extension know the timeline.
     pub fn identity(&self) -> Identity {
         Identity {

@@ -107,9 +107,9 @@ pub fn settings_beside(files: &BranchFiles<'_>, received: &Received) -> Result<V
     }
     // Postgres does not start with less room than the branch has prepared transactions.
     let asked = files.setting("max_prepared_transactions")?;
-    if asked.is_none_or(|asked| asked.parse::<usize>().is_ok_and(|asked| asked < received.prepared)) {
+    if asked.is_none_or(|asked| asked.parse::<usize>().is_ok_and(|asked| asked < received.prepared.len())) {
         let before = usize::try_from(control.max_prepared_xacts.get()).unwrap_or(0);
-        settings.push(("max_prepared_transactions", before.max(received.prepared).max(PREPARED_MIN).to_string()));
+        settings.push(("max_prepared_transactions", before.max(received.prepared.len()).max(PREPARED_MIN).to_string()));
     }
     Ok(settings)
 }

@@ -42,7 +42,6 @@ pub fn prepare(
     data_dir: &DataDir,
     reset: &[String],
 ) -> Result<Prepared> {
-    let paths = &specification.paths;
     let (lsn, system_id) = (place.branch.start_lsn, place.branch.system_id);
     data_dir.create()?;
     basebackup::create_tree(data_dir, programs.major)?;
@@ -51,17 +50,13 @@ pub fn prepare(
     let (received, prepared_max) = without_requirements(received)?;
     let segment = FirstSegment::create(data_dir, lsn, blank_page(programs.major, lsn, system_id))?;
     control::write(data_dir, &received, lsn, system_id, segment)?;
-    received.forks.write(data_dir)?;
-    let signal = data_dir.path.join(STANDBY_SIGNAL);
-    data_dir.owner.create_file(&signal)?;
-    let mut files = BranchFiles::new(data_dir, received.files.clone());
-    postgres::write_defaults(&mut files, data_dir)?;
-    files.create_included_dirs()?;
-    files.leave_out_settings(settings::is_of_a_machine)?;
-    files.add_own_settings(paths)?;
-    files.leave_out_settings(|name| settings::is_among(name, reset))?;
-    let mut settings = postgres::settings_beside(&files, &received)?;
-    settings.extend(standby_settings(prepared_max));
+    let (_, mut settings) = configure(specification, data_dir, &received, reset)?;
+    settings.extend([
+        ("primary_conninfo", String::new()),
+        // Postgres logs a line whenever it looks for new WAL, and there never is any.
+        ("wal_retrieve_retry_interval", i32::MAX.to_string()),
+        ("max_prepared_transactions", prepared_max.max(PREPARED_MIN).to_string()),
+    ]);
     let ticket = Ticket {
         mode: Mode::ReadOnly,
         start_lsn: lsn,
@@ -72,6 +67,7 @@ pub fn prepare(
         subscriptions: Subscriptions::Own,
         copy: None,
         followed: place.is_as_followed(&specification.api(), &data_dir.path)?,
+        replica_xmin: None,
     };
     ticket.write(&data_dir.path, &data_dir.owner)?;
     data_dir.hand_over()?;
@@ -101,19 +97,30 @@ fn blank_page(major: Major, lsn: Lsn, system_id: u64) -> Vec<u8> {
     ironpage_storage_client::wal::blank(major, lsn.page_start(), lsn, system_id)
 }
 
-fn standby_settings(prepared_max: i32) -> Vec<(&'static str, String)> {
-    let mut settings = vec![
+/// Writes the files that make Postgres a hot standby. Returns the branch's files, and the settings that every standby has.
+pub(crate) fn configure<'a>(
+    specification: &Specification,
+    data_dir: &'a DataDir,
+    received: &Received,
+    reset: &[String],
+) -> Result<(BranchFiles<'a>, Vec<(&'static str, String)>)> {
+    received.forks.write(data_dir)?;
+    data_dir.owner.create_file(&data_dir.path.join(STANDBY_SIGNAL))?;
+    let mut files = BranchFiles::new(data_dir, received.files.clone());
+    postgres::write_defaults(&mut files, data_dir)?;
+    files.create_included_dirs()?;
+    files.leave_out_settings(settings::is_of_a_machine)?;
+    files.add_own_settings(&specification.paths)?;
+    files.leave_out_settings(|name| settings::is_among(name, reset))?;
+    let mut settings = postgres::settings_beside(&files, received)?;
+    settings.extend([
         ("hot_standby", "on".to_string()),
-        // Postgres logs a line whenever it looks for new WAL, and there never is any.
-        ("wal_retrieve_retry_interval", i32::MAX.to_string()),
         ("recovery_target_timeline", "current".into()),
         // Tablespaces are directories inside the endpoint; a standby checks for links otherwise
         // (CheckTablespaceDirectory, xlogrecovery.c).
         ("allow_in_place_tablespaces", "on".into()),
-        ("max_prepared_transactions", prepared_max.max(PREPARED_MIN).to_string()),
-    ];
+    ]);
     let empty = [
-        "primary_conninfo",
         "restore_command",
         "recovery_target",
         "recovery_target_lsn",
@@ -122,7 +129,7 @@ fn standby_settings(prepared_max: i32) -> Vec<(&'static str, String)> {
         "recovery_target_xid",
     ];
     settings.extend(empty.map(|name| (name, String::new())));
-    settings
+    Ok((files, settings))
 }
 
 #[cfg(test)]

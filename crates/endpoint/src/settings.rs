@@ -84,6 +84,12 @@ pub fn is_of_a_machine(name: &str) -> bool {
     OF_A_MACHINE.contains(&name.to_ascii_lowercase().as_str())
 }
 
+/// Whether Postgres takes the value for true. It accepts any unambiguous beginning (parse_bool_with_len, utils/adt/bool.c).
+pub fn is_on(value: &str) -> bool {
+    let value = value.to_ascii_lowercase();
+    !value.is_empty() && (["true", "yes", "1"].iter().any(|word| word.starts_with(&value)) || value == "on")
+}
+
 /// Names of settings do not depend on case.
 pub fn is_among(name: &str, names: &[String]) -> bool {
     names.iter().any(|known| known.eq_ignore_ascii_case(name))

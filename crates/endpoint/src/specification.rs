@@ -25,6 +25,22 @@ pub struct Point {
     pub lsn: Lsn,
 }
 
+/// What an endpoint shows that does not write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum View {
+    /// The newest state of its branch: it is a read replica.
+    Head,
+    #[serde(untagged)]
+    At(Point),
+}
+
+impl View {
+    pub fn point(self) -> Option<Point> {
+        if let View::At(point) = self { Some(point) } else { None }
+    }
+}
+
 /// How an endpoint serves clients on other machines.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Remote {
@@ -59,8 +75,8 @@ pub struct Specification {
     /// The tenant's id, if the writer knows it; otherwise the pageserver is asked.
     pub tenant_id: Option<TenantId>,
     pub branch: String,
-    /// The moment that a read-only endpoint shows; others follow their branch.
-    pub at: Option<Point>,
+    /// `None` if the endpoint writes to its branch.
+    pub at: Option<View>,
     /// Tells a copied cluster from its original, whose subscriptions it must not take over.
     pub copy: Option<u32>,
     /// Where Postgres listens.
@@ -86,6 +102,11 @@ pub struct Specification {
 }
 
 impl Specification {
+    /// The moment that it shows, if that is fixed.
+    pub fn point(&self) -> Option<Point> {
+        self.at?.point()
+    }
+
     /// The user that Postgres runs as.
     pub fn owner(&self) -> Result<Owner> {
         self.confinement.as_ref().map_or_else(Owner::of_postgres, |confinement| Ok(confinement.owner.clone()))

@@ -19,6 +19,8 @@ pub enum Mode {
     Primary { term: Term, history: TermHistory, voters: Option<usize>, needs_lease: bool },
     /// A hot standby that stays where it starts.
     ReadOnly,
+    /// A hot standby that follows the branch.
+    Replica,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,6 +36,8 @@ pub struct Ticket {
     pub copy: Option<u32>,
     /// Whether the pages are as a followed server's WAL left them: see [`Place::is_as_followed`](crate::place::Place::is_as_followed).
     pub followed: bool,
+    /// For a primary: the oldest xmin of the branch's replicas.
+    pub replica_xmin: Option<u64>,
 }
 
 /// Whether the branch's subscriptions are its own.
@@ -63,6 +67,7 @@ impl Ticket {
                 format!("mode=primary\nterm={term}\nvoters={voters}\n{lease}history={}", history.join(","))
             }
             Mode::ReadOnly => "mode=read-only\nterm=0".to_string(),
+            Mode::Replica => "mode=replica\nterm=0".to_string(),
         };
         let subscriptions = match self.subscriptions {
             Subscriptions::Own => "own",
@@ -70,8 +75,9 @@ impl Ticket {
         };
         let followed = if self.followed { "followed=yes\n" } else { "" };
         let copy = self.copy.map(|copy| format!("copy={copy}\n")).unwrap_or_default();
+        let xmin = self.replica_xmin.map(|xmin| format!("replica_xmin={xmin}\n")).unwrap_or_default();
         format!(
-            "{mode}\nstart_lsn={}\ntenant={}\ntimeline={}\nsystem_id={}\nsubscriptions={subscriptions}\n{followed}{copy}",
+            "{mode}\nstart_lsn={}\ntenant={}\ntimeline={}\nsystem_id={}\nsubscriptions={subscriptions}\n{followed}{copy}{xmin}",
             self.start_lsn, self.tenant, self.timeline, self.system_id
         )
     }
@@ -100,6 +106,7 @@ mod tests {
             subscriptions: Subscriptions::Inherited,
             copy: None,
             followed: false,
+            replica_xmin: None,
         };
         let rest = "start_lsn=1/28\ntenant=abababababababababababababababab\n\
             timeline=01010101010101010101010101010101\nsystem_id=99\nsubscriptions=inherited\n";

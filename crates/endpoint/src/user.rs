@@ -54,10 +54,11 @@ impl Owner {
         self.other
     }
 
-    /// The command will run as this user.
+    /// The command will run as this user. It does not get our `HOME`: libpq refuses TLS if it may not look for a certificate there
+    /// (initialize_SSL, fe-secure-openssl.c).
     pub fn run_as<'c>(&self, command: &'c mut Command) -> &'c mut Command {
         match self.other {
-            Some((uid, gid)) => command.uid(uid).gid(gid),
+            Some((uid, gid)) => command.uid(uid).gid(gid).env_remove("HOME"),
             None => command,
         }
     }

@@ -73,6 +73,35 @@ pub struct Branch {
     /// Its logical replication slots, as of some seconds ago.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slots: Vec<Slot>,
+    /// Its running read replicas, as of about a second ago.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replicas: Vec<Replica>,
+}
+
+/// A read replica, as it last reported.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Replica {
+    /// The name of its endpoint.
+    pub name: String,
+    /// It shows the commits up to here.
+    #[serde(with = "text")]
+    pub applied_lsn: Lsn,
+    /// The committed WAL beyond that.
+    pub lag_bytes: u64,
+    /// For how long it has known of WAL that it has not applied yet.
+    pub lag_ms: u64,
+    /// With `hot_standby_feedback`: the oldest transaction that its snapshots take for running, with the epoch.
+    pub xmin: Option<u64>,
+}
+
+/// The body with which a replica renews its lease. The fields are those of [`Replica`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplicaReport {
+    #[serde(with = "text")]
+    pub applied_lsn: Lsn,
+    pub lag_bytes: u64,
+    pub lag_ms: u64,
+    pub xmin: Option<u64>,
 }
 
 /// A logical replication slot, as its endpoint last saved it.

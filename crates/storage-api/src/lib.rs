@@ -19,8 +19,8 @@ pub mod text;
 pub mod usage;
 
 pub use branch::{
-    AddSafekeepers, Branch, BranchState, Branches, Created, Kind, Member, NewBranch, PatchBranch, Reset, ResetBranch, Restored,
-    Slot,
+    AddSafekeepers, Branch, BranchState, Branches, Created, Kind, Member, NewBranch, PatchBranch, Replica, ReplicaReport, Reset,
+    ResetBranch, Restored, Slot,
 };
 pub use failure::{ApiCode, Failure, FailureBody};
 pub use history::{At, LsnOfTime, Point, PointInTime, TimeOfLsn};

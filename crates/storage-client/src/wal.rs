@@ -1,10 +1,12 @@
-//! Reads WAL from a safekeeper, and makes a substitute for WAL that none has.
+//! Reads WAL from a safekeeper or a pageserver, and makes a substitute for WAL that none has.
 
 use crate::connection::{Client, Identity, Peer};
 use crate::error::{Error, Result};
+use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::wire::Kind;
 use ironpage_layout::wire::hello::Role;
-use ironpage_layout::wire::walstream::{WalData, WalStart};
+use ironpage_layout::wire::pages::{GetWal, WalPart};
+use ironpage_layout::wire::walstream::{WalData, WalKeepalive, WalStart};
 use ironpage_layout::{Lsn, Term};
 use std::time::Duration;
 use zerocopy::little_endian::{U32, U64};
@@ -72,4 +74,65 @@ pub fn read_in_pieces(peer: &Peer, identity: Identity, run: Run, mut take: impl 
         }
     }
     Ok(())
+}
+
+/// A safekeeper's committed WAL, without an end.
+pub struct Follower {
+    peer: Peer,
+    client: Client,
+    next: Lsn,
+}
+
+impl Follower {
+    pub fn start(peer: &Peer, identity: Identity, from: Lsn, silence: Duration) -> Result<Follower> {
+        let mut client = Client::connect(peer, Role::WalReader, identity, silence)?;
+        let start = WalStart { from: U64::new(from.0), until: U64::ZERO, uncommitted: U32::ZERO, reserved: U32::ZERO };
+        client.send(Kind::WalStart, 1, Term(0), |out| start.encode(out))?;
+        Ok(Follower { peer: peer.clone(), client, next: from })
+    }
+
+    pub fn name(&self) -> &str {
+        &self.peer.name
+    }
+
+    /// Returns the next bytes, and how far the safekeeper knows WAL to be committed. A keepalive has no bytes.
+    pub fn receive(&mut self) -> Result<(Vec<u8>, Lsn)> {
+        let (header, payload) = self.client.receive()?;
+        match header.kind {
+            Kind::WalData => {
+                let (head, wal) = WalData::decode_prefix(&payload).map_err(|error| self.peer.wire(error))?;
+                check_position(&self.peer, self.next, Lsn(head.begin_lsn.get()))?;
+                self.next = self.next + wal.len() as u64;
+                Ok((wal.to_vec(), Lsn(head.commit_lsn.get())))
+            }
+            Kind::WalKeepalive => {
+                let keepalive = WalKeepalive::decode(&payload).map_err(|error| self.peer.wire(error))?;
+                Ok((Vec::new(), Lsn(keepalive.commit_lsn.get())))
+            }
+            other => Err(self.client.unexpected(other, "WalData")),
+        }
+    }
+}
+
+/// Reads a whole segment from a pageserver that has ingested it.
+pub fn read_segment(peer: &Peer, identity: Identity, begin: Lsn, silence: Duration) -> Result<Vec<u8>> {
+    let mut client = Client::connect(peer, Role::PageReader, identity, silence)?;
+    let request = GetWal { begin: U64::new(begin.0), wait_ms_max: U32::ZERO, reserved: U32::ZERO };
+    client.send(Kind::GetWal, 1, Term(0), |out| request.encode(out))?;
+    let mut segment = Vec::new();
+    while (segment.len() as u64) < WAL_SEGMENT_SIZE {
+        let (_, payload) = client.expect(Kind::WalPart, "WalPart")?;
+        let (part, wal) = WalPart::decode_prefix(&payload).map_err(|error| peer.wire(error))?;
+        check_position(peer, begin + segment.len() as u64, Lsn(part.begin.get()))?;
+        segment.extend_from_slice(wal);
+    }
+    Ok(segment)
+}
+
+fn check_position(peer: &Peer, from: Lsn, got: Lsn) -> Result<()> {
+    if got == from {
+        Ok(())
+    } else {
+        Err(Error::Wal { peer: peer.name.clone(), from, why: format!("it sent WAL from {got} on") })
+    }
 }

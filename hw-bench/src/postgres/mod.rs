@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod plan;
+mod replica;
 mod sides;
 mod sysbench;
 mod wake;
@@ -65,6 +66,8 @@ enum Part {
     Checkpoints,
     /// The first scan of a new branch, beside the second.
     Branch,
+    /// A read replica's lag under TPC-B and its start, beside a stock standby's. The time for this comes on top of --time.
+    Replica,
 }
 
 /// The promise for TPC-B needs runs of this many seconds, which include a checkpoint. Otherwise some of the work would be left
@@ -102,8 +105,10 @@ fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
     let has_oltp = works.iter().any(|(work, _)| matches!(work, Work::Oltp(_)));
     let with_checkpoints =
         arguments.clients.last().filter(|clients| **clients > 0 && arguments.only.contains(&Part::Checkpoints));
+    let with_replica = arguments.clients.last().filter(|clients| **clients > 0 && arguments.only.contains(&Part::Replica));
+    anyhow::ensure!(with_replica.is_none() || arguments.beside.contains(&Side::Standby), "--only replica needs --beside standby");
     anyhow::ensure!(
-        !works.is_empty() || wakes || with_checkpoints.is_some(),
+        !works.is_empty() || wakes || with_checkpoints.is_some() || with_replica.is_some(),
         "nothing is to be done: --clients or --only names nothing"
     );
     if has_oltp {
@@ -155,6 +160,9 @@ fn measure(arguments: &Arguments, report: &mut Report) -> anyhow::Result<()> {
     report.sections.extend(sections.into_iter().filter(|section| !section.rows.is_empty()));
     if let Some(clients) = with_checkpoints {
         report.sections.push(checkpoints::measure(options, &servers, &arguments.sides(), *clients, rounds)?);
+    }
+    if let Some(clients) = with_replica {
+        report.sections.extend(replica::measure(options, &servers, *clients, rounds)?);
     }
     // This comes last, because its tables would slow down the other starts.
     if wakes {

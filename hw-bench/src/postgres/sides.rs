@@ -130,6 +130,25 @@ impl<'a> Servers<'a> {
         Ok(times)
     }
 
+    /// Measures the time until a replica that did not exist gives its first row.
+    pub fn time_new_replica(&self, side: Side) -> anyhow::Result<Duration> {
+        let begun = Instant::now();
+        let first_row = |replica: Server| replica.first_row(self.options, begun);
+        if side == Side::Ironpage { self.with_replica(side, first_row) } else { self.stock(side)?.with_new_standby(first_row) }
+    }
+
+    /// Does `work` with a new replica of Ironpage, or with a stock server's first standby.
+    pub fn with_replica<T>(&self, side: Side, work: impl FnOnce(Server) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        if side != Side::Ironpage {
+            let primary = self.server(side)?;
+            return work(Server { port: primary.port + 1, ..primary });
+        }
+        let done = work(Server::at(&self.cluster.ironpage(&["endpoint", "start", "replica", "--replica"])?)?);
+        self.cluster.ironpage(&["endpoint", "stop", "replica"])?;
+        self.cluster.ironpage(&["endpoint", "delete", "replica"])?;
+        done
+    }
+
     /// Sets `ironpage.prewarm_size` for the next start, or resets it.
     pub fn set_prewarm_size(&self, size: Option<&str>) -> anyhow::Result<()> {
         let value = size.map_or("default".into(), |size| format!("'{size}'"));

@@ -17,13 +17,15 @@ payload! {
     BaseBackup, 16 {
         lsn: U64,
         wait_ms_max: U32,
-        /// 0 or `ALL_PAGES`.
+        /// 0, `ALL_PAGES` or `LATEST`.
         flags: U32,
     }
 }
 
 /// Flag of a base backup: send the pages of all main forks, visibility maps and init forks. Without it, only init forks are sent.
 pub const ALL_PAGES: u32 = 1;
+/// Flag of a base backup, for a replica: send the newest state, which must be at `lsn` or later. The header's term is ignored.
+pub const LATEST: u32 = 2;
 
 payload! {
     BaseBackupEnd, 24 {

@@ -78,6 +78,7 @@ pub enum Kind {
     IngestStatusReply = 0x33,
     GetWal = 0x34,
     WalPart = 0x35,
+    Feedback = 0x36,
     // base backup out of a pageserver
     BaseBackup = 0x40,
     BaseBackupItem = 0x41,
@@ -116,7 +117,7 @@ pub enum Kind {
 impl Kind {
     pub fn from_number(number: u16) -> Option<Kind> {
         use Kind::*;
-        const ALL: [Kind; 51] = [
+        const ALL: [Kind; 52] = [
             Hello,
             HelloReply,
             Error,
@@ -168,6 +169,7 @@ impl Kind {
             ScrubReply,
             GetWal,
             WalPart,
+            Feedback,
         ];
         ALL.into_iter().find(|kind| *kind as u16 == number)
     }

@@ -22,6 +22,8 @@ impl GetPages {
     pub const TRACED: u8 = 1;
     /// A bit of `reserved[0]`: the frame's request id contains a [`super::statement::StatementId`].
     pub const OF_STATEMENT: u8 = 2;
+    /// A bit of `reserved[0]`: the connection need not keep `request_lsn` readable, because a replica's lease does that.
+    pub const OF_REPLICA: u8 = 4;
 }
 
 payload! {
@@ -141,6 +143,16 @@ const LIMIT_FOLLOWS: u8 = 0xFF;
 impl IngestStatus {
     /// Asks for the reason and for a [`WriteLimit`]. Pageservers that know no limits take it for 1.
     pub const ASK_LIMIT: u32 = 2;
+    /// Asks for the same in a [`Feedback`]. Pageservers that know no replicas take it for 1.
+    pub const ASK_FEEDBACK: u32 = 3;
+}
+
+payload! {
+    /// What a primary's replicas need. The payload of an `IngestStatusReply` follows.
+    Feedback, 8 {
+        /// The oldest xmin of the replicas with hot_standby_feedback, with its epoch. 0 if there is none.
+        xmin: U64,
+    }
 }
 
 /// How much WAL the endpoint may write, so that no disk fills up. On the wire: `LIMIT_FOLLOWS`, the rate, and the text.

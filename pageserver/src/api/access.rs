@@ -33,6 +33,7 @@ impl Call<'_> {
                 is_own || is_gone || self.name(1) == name || is_ancestor()
             }
             (Endpoint::AddSafekeepers, Scope::Branch(_)) => is_own,
+            (Endpoint::RenewReplica | Endpoint::EndReplica, Scope::Replica(own)) => is_own && self.name(2) == own.endpoint,
             (Endpoint::CreateBranch, Scope::Snapshot(own)) => input::body::<NewBranch>(self.body).is_ok_and(|new| {
                 let (from, lsn) = (new.from.parse().ok(), new.at_lsn.and_then(|lsn| lsn.parse().ok()));
                 (new.name.as_str(), new.kind.as_deref(), from, lsn)

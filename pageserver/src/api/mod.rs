@@ -18,6 +18,7 @@ mod metrics;
 mod orders;
 mod pageservers;
 mod peers;
+mod replicas;
 mod route;
 mod safekeepers;
 mod scrub;
@@ -154,6 +155,8 @@ impl Call<'_> {
             Endpoint::ExplainPage => self.explain_page().await,
             Endpoint::Catalog => self.catalog().await,
             Endpoint::AddSafekeepers => self.add_safekeepers().await,
+            Endpoint::RenewReplica => self.renew_replica().await,
+            Endpoint::EndReplica => self.end_replica(),
         }
     }
 

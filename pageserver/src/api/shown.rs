@@ -64,6 +64,7 @@ pub fn branch(branch: &BranchRecord, state: &State, timeline: Option<Rc<Timeline
         logical_size: timeline.as_ref().and_then(|timeline| timeline.logical_size()).unwrap_or_default(),
         disk_size: timeline.as_ref().map_or(0, |timeline| timeline.store().disk_bytes()),
         slots: timeline.as_deref().map(slots).unwrap_or_default(),
+        replicas: timeline.as_deref().map(Timeline::replicas).unwrap_or_default(),
         stopped: timeline.and_then(|timeline| timeline.hindrance()).map(|stopped| stopped.why),
     }
 }

@@ -300,10 +300,10 @@ impl Upkeep {
     }
 }
 
-/// Gives up the history before `from`, unless a replication slot needs its WAL.
+/// Gives up the history before `from`, unless a replication slot needs its WAL, or a replica its pages.
 async fn collect_before(timeline: &Timeline, from: Lsn) -> Result<(), StoreError> {
     let needed = if timeline.is_deleted() { Lsn::MAX } else { timeline.look_at_slots().await? };
-    timeline.store().collect_to_mark(from.min(needed)).await
+    timeline.store().collect_to_mark(from.min(needed).min(timeline.needed_by_replicas())).await
 }
 
 /// When the oldest history of a timeline was ingested, of that after `after_us`.

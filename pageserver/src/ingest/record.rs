@@ -217,14 +217,16 @@ impl<'r, S: Sink> Step<'_, 'r, S> {
         Err(IngestError::BlockBeyondRelation { lsn: self.start, rel, fork, block: block.block.0, blocks })
     }
 
-    /// Locks, running transactions and invalidations only matter to hot standbys, except for the next xid.
+    /// Locks, running transactions and invalidations only matter to hot standbys, except for the next and the oldest xid.
     fn standby(&mut self, info: u8) -> Result<(), IngestError> {
         match info {
             standby::LOCK | standby::INVALIDATIONS => Ok(()),
             standby::RUNNING_XACTS => {
-                // xl_running_xacts: xcnt, subxcnt, subxid_overflow and its padding, nextXid.
+                // xl_running_xacts: xcnt, subxcnt, subxid_overflow and its padding, nextXid, oldestRunningXid.
                 let mut data = self.main_data();
                 let next_xid = data.take(12).and_then(|_| data.u32()).ok_or_else(|| self.short())?;
+                let oldest = data.u32().ok_or_else(|| self.short())?;
+                self.control()?.checkpoint_copy.oldest_active_xid = oldest.into();
                 self.advance_xid(next_xid.wrapping_sub(1))
             }
             _ => Err(self.unknown()),

@@ -46,8 +46,9 @@ impl<S: Sink> Step<'_, '_, S> {
         let start = self.start;
         let control = self.control()?;
         if info == xlog::CHECKPOINT_SHUTDOWN {
-            // Nothing else runs during a shutdown checkpoint, so its counters are exact.
-            control.checkpoint_copy = checkpoint;
+            // Nothing else runs during a shutdown checkpoint, so its counters are exact. A replica looks for running
+            // transactions from `oldest_active_xid` on, and among the prepared ones.
+            control.checkpoint_copy = CheckPoint { oldest_active_xid: U32::new(checkpoint.next_xid.get() as u32), ..checkpoint };
         } else {
             apply_online_checkpoint(control, &checkpoint);
         }

@@ -9,7 +9,7 @@ use ironpage_io::IoBuf;
 use ironpage_io::time::timeout;
 use ironpage_layout::Term;
 use ironpage_layout::wire::admin::{Status, TimelineCreate};
-use ironpage_layout::wire::basebackup::BaseBackup;
+use ironpage_layout::wire::basebackup::{BaseBackup, LATEST};
 use ironpage_layout::wire::{ErrorCode, Kind};
 use std::time::Duration;
 
@@ -52,6 +52,10 @@ pub async fn serve(service: &Service, accepted: Accepted) -> Result<(), FrameErr
         // The hello has shown that its timeline is the client's own. A snapshot has no term, and no clean stop.
         let allows = |scope: &Scope| match frame.header.kind {
             Kind::Status | Kind::TimelineCreate => false,
+            // Any other base backup could raise the term, and so fence the primary.
+            kind if matches!(scope, Scope::Replica(_)) => {
+                kind == Kind::BaseBackup && BaseBackup::decode(frame.payload).is_ok_and(|request| request.flags.get() == LATEST)
+            }
             kind => matches!(scope, Scope::Branch(_)) || kind == Kind::BaseBackup,
         };
         if let Err(why) = rights.check("this request", allows) {

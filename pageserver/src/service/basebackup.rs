@@ -7,7 +7,7 @@ use super::reads::accept_term;
 use crate::branches::Branches;
 use crate::reconstruct::ReconstructError;
 use crate::store::StoreError;
-use crate::timeline::{Timeline, TimelineError};
+use crate::timeline::{At, Timeline, TimelineError};
 use ironpage_daemon::frames::FrameWriter;
 use ironpage_daemon::info;
 use ironpage_io::time::timeout;
@@ -15,7 +15,7 @@ use ironpage_layout::file::{CHUNK_BYTES, FileHead, FilePath};
 use ironpage_layout::key::SlruKind;
 use ironpage_layout::postgres::xact::Prepare;
 use ironpage_layout::rel::PAGE_SIZE;
-use ironpage_layout::wire::basebackup::{ALL_PAGES, BaseBackup, BaseBackupEnd, CHUNKS_PER_ITEM, Item};
+use ironpage_layout::wire::basebackup::{ALL_PAGES, BaseBackup, BaseBackupEnd, CHUNKS_PER_ITEM, Item, LATEST};
 use ironpage_layout::wire::{ErrorCode, Kind, MAX_PAYLOAD, encode_frame};
 use ironpage_layout::{BlockNumber, Fork, Key, KeyKind, Lsn, RelTag, Term, Value};
 use std::rc::Rc;
@@ -29,9 +29,11 @@ const ITEMS_PER_WRITE: usize = 1024;
 const LOAD_MAX: Duration = Duration::from_secs(60);
 /// A request waits no longer than this for its LSN.
 const WAIT_MAX: Duration = Duration::from_secs(600);
+/// A replica starts without the newest commits if the safekeepers need longer to tell them.
+const ACKNOWLEDGED_WAIT: Duration = Duration::from_secs(1);
 
 /// Sends the state at exactly the requested LSN. This must be the newest one, because the counters in pg_control are only known
-/// for that.
+/// for that. With [`LATEST`], any newer state will do.
 ///
 /// A primary's backup is complete only after the safekeepers have confirmed that this pageserver still has the tenant. Otherwise the
 /// branch's name may belong to another timeline by now, and the primary's commits would go to one that was replaced.
@@ -43,10 +45,17 @@ pub async fn send(
     term: Term,
     request: BaseBackup,
 ) -> Result<(), Refused> {
-    accept_term(timeline, term).await.map_err(Refused::Request)?;
-    let lsn = Lsn(request.lsn.get());
-    if request.flags.get() & !ALL_PAGES != 0 {
-        let text = format!("BaseBackup with flags {:#x}, of which only {ALL_PAGES:#x} is known", request.flags.get());
+    let (mut lsn, is_latest) = (Lsn(request.lsn.get()), request.flags.get() == LATEST);
+    let term = if is_latest { Term(0) } else { term };
+    if is_latest {
+        let (tenant, id) = (timeline.tenant().to_string(), timeline.id().to_string());
+        let _ = timeout(ACKNOWLEDGED_WAIT, Box::pin(branches.point(&tenant, &id, At::Head))).await;
+        lsn = lsn.max(timeline.record().readable_lsn);
+    } else {
+        accept_term(timeline, term).await.map_err(Refused::Request)?;
+    }
+    if request.flags.get() & !ALL_PAGES != 0 && !is_latest {
+        let text = format!("BaseBackup with flags {:#x}, but only {ALL_PAGES:#x} and {LATEST:#x} are known", request.flags.get());
         return Err(Refused::Request(refusal(ErrorCode::Protocol, text)));
     }
     if lsn < timeline.record().readable_lsn {
@@ -72,7 +81,9 @@ pub async fn send(
     let loaded = timeout(wait + LOAD_MAX, there).await.unwrap_or_else(|_| late());
     loaded.map_err(|error| Refused::Request(error.into()))?;
     let last = timeline.store().last_record_lsn();
-    if last != lsn {
+    if is_latest {
+        lsn = last;
+    } else if last != lsn {
         let text =
             format!("timeline {} is at {last}; a base backup at {lsn} is not possible, only one at {last} is", timeline.id());
         return Err(Refused::Request(refusal(ErrorCode::OutOfRange, text)));

@@ -8,11 +8,12 @@ use super::old_wal;
 use super::reads::{self, WAIT_MAX};
 use crate::store::Pin;
 use crate::timeline::Timeline;
+use ironpage_auth::Scope;
 use ironpage_daemon::frames::{Accepted, FrameError, FrameReader, FrameWriter};
 use ironpage_daemon::{debug, warn};
 use ironpage_io::cores::Kept;
 use ironpage_io::time::{now, timeout};
-use ironpage_layout::wire::pages::{GetPages, GetWal, IngestStatus, IngestStatusReply, WriteLimit};
+use ironpage_layout::wire::pages::{Feedback, GetPages, GetWal, IngestStatus, IngestStatusReply, WriteLimit};
 use ironpage_layout::wire::{ErrorCode, Kind, WireError, encode_frame};
 use ironpage_layout::{Lsn, Term};
 use std::convert::Infallible;
@@ -53,12 +54,13 @@ enum Request {
 /// Serves an endpoint until it disconnects. Returns only once its requests have ended too, so that nothing of the connection is
 /// left.
 pub async fn serve(main: Kept<Main>, timeline: Rc<Timeline>, accepted: Accepted) -> Result<(), FrameError> {
-    let (Accepted { mut reader, writer, .. }, main) = (accepted, Rc::new(main));
+    let (Accepted { mut reader, writer, rights, .. }, main) = (accepted, Rc::new(main));
+    let has_term = !matches!(rights.confined_to(), Some(Scope::Replica(_)));
     let mut lanes = Lanes::new(REQUESTS_MAX, {
         let (main, timeline, writer) = (main.clone(), timeline.clone(), writer.clone());
         async move |asked| answer(&main, &timeline, &writer, asked).await
     });
-    let Err(error) = take_requests(&main, &timeline, &mut reader, &mut lanes).await;
+    let Err(error) = take_requests(&main, &timeline, &mut reader, &mut lanes, has_term).await;
     let last_words = async {
         if let Some(reply) = error.reply() {
             let _ = writer.send_error(0, timeline.term(), &reply).await;
@@ -72,11 +74,13 @@ pub async fn serve(main: Kept<Main>, timeline: Rc<Timeline>, accepted: Accepted)
     Err(error)
 }
 
+/// Without `has_term`, the terms of requests are ignored, so that the client cannot fence a primary.
 async fn take_requests<A: AsyncFn(Asked) + 'static>(
     main: &Kept<Main>,
     timeline: &Timeline,
     reader: &mut FrameReader,
     lanes: &mut Lanes<Asked, A>,
+    has_term: bool,
 ) -> Result<Infallible, FrameError> {
     // A connection keeps the last LSN that it named, so a reader of the past can take longer than the history window.
     let mut kept: Option<(Lsn, Rc<Held>)> = None;
@@ -93,10 +97,11 @@ async fn take_requests<A: AsyncFn(Asked) + 'static>(
             Kind::GetWal => Request::Wal(GetWal::decode(frame.payload)),
             _ => Request::Status(IngestStatus::decode(frame.payload)),
         };
-        let (id, term) = (frame.header.request_id, frame.header.term);
+        let (id, term) = (frame.header.request_id, if has_term { frame.header.term } else { Term(0) });
         if let Request::Pages(Ok(request)) = &request
             && let lsn = Lsn(request.request_lsn.get())
             && lsn.is_valid()
+            && request.reserved[0] & GetPages::OF_REPLICA == 0
             && kept.as_ref().is_none_or(|(kept, _)| *kept != lsn)
             && let Some(held) = hold(main, timeline, lsn).await
         {
@@ -184,13 +189,27 @@ impl Main {
         };
         let reason = timeline.unreadable().filter(|_| request.ask_why.get() != 0).unwrap_or_default();
         let branches = &service.shared.branches;
-        let mut limit = branches.room().limit_of(timeline).filter(|_| request.ask_why.get() == IngestStatus::ASK_LIMIT);
+        let wants_feedback = request.ask_why.get() == IngestStatus::ASK_FEEDBACK && term != Term(0);
+        let wants_limit = wants_feedback || request.ask_why.get() == IngestStatus::ASK_LIMIT;
+        let mut limit = branches.room().limit_of(timeline).filter(|_| wants_limit);
         if let Some((_, why)) = &mut limit {
             why.extend(branches.mirrors().holdup(timeline.tenant()).map(|holdup| format!("; {holdup}")));
         }
         let limit = limit.as_ref().map(|(bytes_per_s, why)| WriteLimit { bytes_per_s: *bytes_per_s, why });
         let mut frame = Vec::new();
-        encode_frame(&mut frame, Kind::IngestStatusReply, id, timeline.term(), |out| reply.encode_with(out, &reason, limit));
+        let xmin = wants_feedback.then(|| timeline.xmin_for_primary(Lsn(request.wait_for.get())).unwrap_or(0));
+        encode_frame(
+            &mut frame,
+            if wants_feedback { Kind::Feedback } else { Kind::IngestStatusReply },
+            id,
+            timeline.term(),
+            |out| {
+                if let Some(xmin) = xmin {
+                    Feedback { xmin: xmin.into() }.encode(out);
+                }
+                reply.encode_with(out, &reason, limit);
+            },
+        );
         frame
     }
 }

@@ -14,6 +14,7 @@ mod lineage;
 mod parking;
 mod parts;
 mod registry;
+mod replicas;
 mod slots;
 mod stop;
 
@@ -101,6 +102,7 @@ pub struct Timeline {
     is_start_checked: Cell<bool>,
     archive_read_to: Cell<Lsn>,
     slots: RefCell<slots::Slots>,
+    replicas: RefCell<replicas::Replicas>,
 }
 
 /// What the safekeepers last said.
@@ -197,6 +199,7 @@ impl Timeline {
             is_start_checked: Cell::new(false),
             archive_read_to: Cell::default(),
             slots: RefCell::default(),
+            replicas: RefCell::default(),
             store,
         });
         if let Some(control) = whole.map(|whole| whole.control).or(control) {

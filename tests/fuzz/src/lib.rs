@@ -222,6 +222,7 @@ fn message(kind: Kind, payload: &[u8]) {
         Kind::Pages => drop(pages::Pages::decode_with(payload)),
         Kind::IngestStatus => drop(pages::IngestStatus::decode(payload)),
         Kind::IngestStatusReply => drop(pages::IngestStatusReply::decode_with(payload)),
+        Kind::Feedback => drop(pages::Feedback::decode_prefix(payload)),
         Kind::GetWal => drop(pages::GetWal::decode(payload)),
         Kind::WalPart => drop(pages::WalPart::decode_prefix(payload)),
         Kind::BaseBackup => drop(basebackup::BaseBackup::decode(payload)),

@@ -76,6 +76,14 @@ fn postgres_is_measured_beside_stock() {
 }
 
 #[test]
+fn a_replica_is_measured_beside_a_stock_standby() {
+    let cluster = Cluster::prepare("bench-replica");
+    let arguments = ["--time", "1s", "--scale", "1", "--clients", "2", "--beside", "standby", "--only", "replica"];
+    let report = report(&cluster, "postgres", &arguments);
+    assert_eq!((rows(&report, "Lag of a replica").len(), rows(&report, "New replica to first row").len()), (4, 2));
+}
+
+#[test]
 fn redo_is_measured() {
     let cluster = Cluster::prepare("bench-redo");
     let report = report(&cluster, "redo", &["--time", "1s", "--scale", "1", "--clients", "2"]);

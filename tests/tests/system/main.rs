@@ -45,6 +45,7 @@ mod planted;
 mod quorum;
 mod regression;
 mod released;
+mod replicas;
 mod replication_origins;
 mod rolling_upgrade;
 mod safekeepers;

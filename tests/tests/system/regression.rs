@@ -1,7 +1,8 @@
 //! Postgres's core regression suite must give the same results on an endpoint as on a stock server. `./dev fidelity regression`
 //! provides its sources.
 
-use ironpage_tests::stock::{must, tool};
+use crate::replicas;
+use ironpage_tests::stock::{dump, must, tool};
 use ironpage_tests::{Cluster, Stock, postgres};
 use std::collections::BTreeMap;
 use std::fs;
@@ -30,6 +31,33 @@ fn so_does_an_endpoint_that_evicts_everything() {
     let [compared, differing] = ["compared", "differing"].map(|name| cluster.counter(name));
     println!("Postgres {}: {compared} pages compared with the pageserver's, {differing} differ", postgres::major());
     assert!(compared > 0 && differing == 0);
+}
+
+#[test]
+#[ignore = "needs the sources of Postgres: ./dev fidelity regression"]
+fn it_leaves_the_same_dump_on_a_replica_that_evicts_everything() {
+    let sources = PathBuf::from(std::env::var_os("PG_REGRESS_DIR").expect("PG_REGRESS_DIR names src/test/regress"));
+    let (dir, cluster) = (Stock::scratch("regression-replica"), Cluster::up("regression-replica"));
+    build_library(&sources, &dir);
+    replicas::start_with(&cluster, &replicas::EVICTING);
+    assert!(run_suite(&sources, &dir, "endpoint", &cluster.client("psql", "main")).len() > 200);
+    // WAL has each sequence some values ahead of the primary's page. src/test/recovery/t/027_stream_regress.pl does this too.
+    cluster.try_sql_in("regression", "select setval(seqrelid, nextval(seqrelid)) from pg_sequence").unwrap();
+    cluster.counter("hits");
+    replicas::catch_up(&cluster);
+    let [primary, replica] = ["main", "r"].map(|endpoint| {
+        let mut command = cluster.client("pg_dumpall", endpoint);
+        command.arg("--no-unlogged-table-data");
+        dump(command)
+    });
+    let first = primary.lines().zip(replica.lines()).find(|(primary, replica)| primary != replica);
+    assert!(primary == replica, "the dumps differ, first in {first:?}");
+    let [skipped, compared, differing] =
+        ["skipped_records", "compared", "differing"].map(|name| replicas::counter(&cluster, name));
+    println!("Postgres {}: a replica has skipped {skipped} records, and compared {compared} pages", postgres::major());
+    let log = replicas::log(&cluster);
+    assert!(compared > 0 && differing == 0 && !log.contains("starting it again"), "{log}");
+    fs::remove_dir_all(dir).unwrap();
 }
 
 /// Runs the suite on both servers with the settings `both`. The endpoint also gets `ours`.

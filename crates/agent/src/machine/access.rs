@@ -217,12 +217,16 @@ pub fn is_answered(machine: &Machine) -> bool {
 /// The scope that the endpoint's token needs now. `None` if its branch is not found.
 fn scope(machine: &Machine, endpoint: &Endpoint) -> Result<Option<Scope>> {
     let api = Api::with_patience(machine.pageserver_http.clone(), PATIENCE);
-    if let Some(point) = endpoint.at {
+    if let Some(point) = endpoint.point() {
         let (name, of) = (lease::snapshot_name(&endpoint.name)?, token::PointInTime { timeline: point.timeline, lsn: point.lsn });
         return Ok(api.find_tenant(&endpoint.tenant)?.map(|it| Scope::Snapshot(token::Snapshot { tenant: it.id, name, of })));
     }
     match Place::find(&api, &endpoint.tenant, None, &endpoint.branch) {
         Err(Error::Api { code: ApiCode::NotFound, .. }) => Ok(None),
+        Ok(Place { tenant, branch }) if endpoint.is_replica() => {
+            let replica = token::Replica { tenant, name: branch.name, timeline: branch.id, endpoint: endpoint.name.clone() };
+            Ok(Some(Scope::Replica(replica)))
+        }
         found => found.and_then(|place| scope_of(&api, place.tenant, &place.branch)).map(Some),
     }
 }

@@ -1,8 +1,8 @@
 //! An endpoint of this machine: one with a port, or one that the agent runs.
 
 use crate::record::Record;
-use ironpage_endpoint::Point;
 use ironpage_endpoint::api::Branch;
+use ironpage_endpoint::{Point, View};
 
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -19,9 +19,9 @@ pub struct Endpoint {
     /// Name of the tenant whose branch it is.
     pub tenant: String,
     pub branch: String,
-    /// The point in time that a read-only endpoint shows; `None` if the endpoint writes to its branch.
+    /// `None` if the endpoint writes to its branch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub at: Option<Point>,
+    pub at: Option<View>,
     pub port_offset: u16,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<RemoteSettings>,
@@ -37,11 +37,22 @@ impl Endpoint {
             name: definition.id.to_string(),
             tenant: definition.tenant.clone(),
             branch: definition.branch.clone(),
-            at: definition.at.map(|at| Point { timeline: at.timeline, lsn: at.lsn }),
+            at: definition
+                .at
+                .map(|view| view.point().map_or(View::Head, |at| View::At(Point { timeline: at.timeline, lsn: at.lsn }))),
             port_offset: 0,
             remote: None,
             hosted: Some(record),
         }
+    }
+
+    /// The point in time that it shows, if that is fixed.
+    pub fn point(&self) -> Option<Point> {
+        self.at?.point()
+    }
+
+    pub fn is_replica(&self) -> bool {
+        self.at == Some(View::Head)
     }
 
     pub fn with_remote(&self, remote: Option<RemoteSettings>) -> Endpoint {
@@ -51,7 +62,7 @@ impl Endpoint {
     /// Whether the endpoint is on this branch. A read-only endpoint stays with the timeline that it shows, even if the branch is
     /// renamed. Other endpoints stay with the name.
     pub fn is_on(&self, branch: &Branch) -> bool {
-        match self.at {
+        match self.point() {
             Some(point) => branch.id == point.timeline,
             None => branch.tenant == self.tenant && branch.name == self.branch,
         }

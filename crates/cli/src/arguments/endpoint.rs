@@ -70,7 +70,7 @@ impl From<&SetArgs> for Request {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Start an endpoint; it fences the one that writes to the branch now, unless --at makes it read-only
+    /// Start an endpoint; it fences the one that writes to the branch now, unless --at or --replica makes it read-only
     Start {
         /// Name of the endpoint, which is created if it is new; in a project, its id or its branch
         name: String,
@@ -83,6 +83,9 @@ pub enum Command {
         /// Show the branch read-only, as it was at an LSN, a time, or '5 minutes ago'; remembered for later starts
         #[arg(long, value_name = "LSN|TIMESTAMP", value_parser = time::parse_at, allow_hyphen_values = true)]
         at: Option<api::At>,
+        /// Follow the branch as a read replica; remembered for later starts
+        #[arg(long, conflicts_with_all = ["at", "take_over"])]
+        replica: bool,
         /// Start without this setting of the branch's configuration, if it keeps Postgres from starting; can be repeated
         #[arg(long, value_name = "SETTING")]
         reset_setting: Vec<String>,

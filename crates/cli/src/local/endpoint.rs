@@ -69,9 +69,9 @@ pub fn run(dir: &Path, tenant: Option<&str>, subcommand: &Command) -> Result<()>
     match subcommand {
         Command::Set(request) if request.settings.change().is_some() => Err(needs_project("sizes and limits")),
         Command::Set(request) => output::line(&remote::set(dir, &request.into())?),
-        Command::Start { name, branch, take_over, at, reset_setting } => {
+        Command::Start { name, branch, take_over, at, replica, reset_setting } => {
             let takeover = if *take_over { Takeover::Allowed } else { Takeover::IfMeant };
-            let wanted = Wanted { name, tenant, branch: branch.as_deref(), at: *at, takeover };
+            let wanted = Wanted { name, tenant, branch: branch.as_deref(), at: *at, is_replica: *replica, takeover };
             output::line(&start::claim_and_start(dir, &wanted, reset_setting)?)
         }
         Command::Stop { name, immediate } => {

@@ -103,6 +103,7 @@ fn tables(status: &Status) -> Vec<String> {
         ));
     }
     lines.extend(slot_table(&status.branches, width));
+    lines.extend(replica_table(&status.branches, width));
     lines.extend(follower_table(&status.followers));
     lines.extend(status.bucket.iter().flat_map(bucket_lines));
     lines
@@ -127,6 +128,22 @@ fn slot_table(branches: &[BranchStatus], width: usize) -> Vec<String> {
         line([&slot.name, &label, &confirmed, &bytes(slot.wal_bytes), &bytes(slot.limit_bytes), state])
     });
     [String::new(), line(["SLOT", "BRANCH", "CONFIRMED", "WAL KEPT", "LIMIT", "STATE"])].into_iter().chain(rows).collect()
+}
+
+/// Empty if no read replica runs.
+fn replica_table(branches: &[BranchStatus], width: usize) -> Vec<String> {
+    let replicas = Vec::from_iter(branches.iter().flat_map(|branch| branch.replicas.iter().map(move |it| (branch, it))));
+    let Some(names) = replicas.iter().map(|(_, replica)| replica.name.len().max(12)).max() else { return Vec::new() };
+    let line = |[name, branch, applied, behind, lag, feedback]: [&str; 6]| {
+        format!("{name:<names$} {branch:<width$} {applied:<14} {behind:>10} {lag:>10} {feedback}")
+    };
+    let rows = replicas.iter().map(|(branch, replica)| {
+        let (label, applied) = (branch_label(&branch.tenant, &branch.name), replica.applied_lsn.to_string());
+        let (lag, feedback) =
+            (format!("{} ms", replica.lag_ms), replica.xmin.map_or("off".into(), |xmin| format!("xmin {xmin}")));
+        line([&replica.name, &label, &applied, &bytes(replica.lag_bytes), &lag, &feedback])
+    });
+    [String::new(), line(["REPLICA", "BRANCH", "APPLIED", "BEHIND", "LAG", "FEEDBACK"])].into_iter().chain(rows).collect()
 }
 
 /// Empty if the cluster follows no server.

@@ -10,7 +10,7 @@ use crate::arguments::endpoint::Command;
 use crate::error::{Error, Result};
 use crate::output::text::{table, word};
 use crate::output::{self, Format};
-use ironpage_control_api::{Branch, Endpoint, EndpointChanged, EndpointCreated, NewEndpoint, PoolState};
+use ironpage_control_api::{Branch, Endpoint, EndpointChanged, EndpointCreated, EndpointKind, NewEndpoint, PoolState};
 use ironpage_endpoint::api::At;
 use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::progress;
@@ -21,7 +21,7 @@ pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<()> {
         Command::Start { reset_setting, .. } if !reset_setting.is_empty() => refuse(
             "the control plane has no --reset-setting: use `ironpage setting reset`. An endpoint removes by itself a setting that keeps it from starting",
         ),
-        Command::Start { name, branch, at, .. } => start(scope, name, branch.as_deref(), *at),
+        Command::Start { name, branch, at, replica, .. } => start(scope, name, branch.as_deref(), *at, *replica),
         Command::Stop { immediate: true, .. } => refuse("the control plane only stops endpoints cleanly: leave out --immediate"),
         Command::Stop { name, .. } => {
             let stopped: EndpointChanged = scope.client().order(&path(scope, &find(scope, name)?, "/stop"))?;
@@ -56,21 +56,26 @@ pub fn all(scope: &Scope<'_>) -> Result<Vec<Endpoint>> {
     Ok(scope.client().list(&scope.path("endpoints"), "endpoints")?)
 }
 
-fn start(scope: &Scope<'_>, name: &str, branch: Option<&str>, at: Option<At>) -> Result<()> {
+fn start(scope: &Scope<'_>, name: &str, branch: Option<&str>, at: Option<At>, is_replica: bool) -> Result<()> {
     let (branch, id) = if is_id(name) {
         if branch.is_some() || at.is_some() {
             return Err(Error::Refused(format!(
                 "endpoint {name} keeps its branch and point in time: leave out --branch and --at"
             )));
         }
-        (scope.branch(&find(scope, name)?.branch_id)?, name.to_string())
+        let endpoint = find(scope, name)?;
+        if is_replica && endpoint.kind != EndpointKind::Replica {
+            return Err(Error::Refused(format!("endpoint {name} is not a replica: name its branch to start one")));
+        }
+        (scope.branch(&endpoint.branch_id)?, name.to_string())
     } else {
         let found = branch_for(scope, branch.unwrap_or(name))?;
         let id = match (&found.endpoint_id, at) {
+            _ if is_replica => replica_of(scope, &found)?,
             (Some(id), None) => id.clone(),
             _ => endpoint_at(scope, &found, at)?,
         };
-        if at.is_some() || branch.is_some_and(|branch| branch != name) {
+        if at.is_some() || is_replica || branch.is_some_and(|branch| branch != name) {
             progress::line(&format!("the endpoint is {id}: use this id in other commands"));
         }
         (found, id)
@@ -93,6 +98,15 @@ fn endpoint_at(scope: &Scope<'_>, branch: &Branch, at: Option<At>) -> Result<Str
     Ok(scope.client().post::<EndpointCreated>(&scope.branch_path(branch, "endpoints"), &new)?.endpoint.id)
 }
 
+/// Creates a read replica, unless the branch has one.
+fn replica_of(scope: &Scope<'_>, branch: &Branch) -> Result<String> {
+    if let Some(endpoint) = all(scope)?.into_iter().find(|it| it.branch_id == branch.id && it.kind == EndpointKind::Replica) {
+        return Ok(endpoint.id);
+    }
+    let new = NewEndpoint { kind: Some(EndpointKind::Replica), ..NewEndpoint::default() };
+    Ok(scope.client().post::<EndpointCreated>(&scope.branch_path(branch, "endpoints"), &new)?.endpoint.id)
+}
+
 pub fn path(scope: &Scope<'_>, endpoint: &Endpoint, below: &str) -> String {
     scope.path(&format!("endpoints/{}{below}", endpoint.id))
 }
@@ -100,7 +114,12 @@ pub fn path(scope: &Scope<'_>, endpoint: &Endpoint, below: &str) -> String {
 /// The table, followed by the endpoints' messages, warnings and pinned sessions.
 pub fn in_table(endpoints: &[Endpoint]) -> String {
     let row = |endpoint: &Endpoint| {
-        let shows = endpoint.at_lsn.as_ref().map_or("head".into(), |lsn| format!("read-only at {lsn}"));
+        let shows = match (&endpoint.at_lsn, &endpoint.lag) {
+            (Some(lsn), _) => format!("read-only at {lsn}"),
+            (_, Some(lag)) => format!("replica, {} ms behind", lag.milliseconds),
+            _ if endpoint.kind == EndpointKind::Replica => "replica".into(),
+            _ => "head".into(),
+        };
         let now = endpoint.cpu.zip(endpoint.memory_mib).map_or("-".into(), |(cpu, mib)| format!("{cpu} CPU, {mib} MiB"));
         let (size, suspend) = (settings::size(&endpoint.settings), settings::suspend_after(&endpoint.settings));
         [endpoint.id.clone(), endpoint.branch.clone(), shows, word(endpoint.state), size, now, suspend]

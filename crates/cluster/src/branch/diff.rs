@@ -165,7 +165,7 @@ impl Temporary {
         let (mut cluster, lock) = Cluster::locked(dir)?;
         let mut endpoint = cluster.endpoint_for(&name, tenant, &branch.name)?;
         let snapshot = lease::create(&cluster.api(), tenant, &name, &branch.id.to_string(), None)?;
-        endpoint.at = Some(lease::point_of(&snapshot.branch)?);
+        endpoint.at = Some(ironpage_endpoint::View::At(lease::point_of(&snapshot.branch)?));
         cluster.update_endpoint(&endpoint);
         cluster.save()?;
         drop(lock);

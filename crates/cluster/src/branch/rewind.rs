@@ -35,7 +35,7 @@ pub fn reset(cluster: &mut Cluster, tenant: &str, name_or_id: &str, reach: Reach
     endpoint::release_leases_of_dead(cluster, tenant, old.id)?;
     // Check this before anything is stopped. A read-only endpoint would lose the past that it shows; one that writes is
     // restarted.
-    let reads = |endpoint: &&Endpoint| endpoint.at.is_some() && endpoint.is_on(&old);
+    let reads = |endpoint: &&Endpoint| endpoint.point().is_some() && endpoint.is_on(&old);
     cluster.settings.endpoints.iter().filter(reads).try_for_each(|reader| refuse_running(cluster, reader, name))?;
     let doomed = goes_with(&old, Going::State, &api.branches(tenant)?);
     if !doomed.is_empty() && reach == Reach::Alone {
@@ -69,7 +69,7 @@ pub fn restore(cluster: &mut Cluster, tenant: &str, name_or_id: &str, at: At) ->
     Ok((old, restored))
 }
 
-/// Does `work` while no endpoint writes to the branch. Then restarts the endpoints that ran, whether the work succeeded or not.
+/// Does `work` while no endpoint writes to the branch or follows it. Then restarts the endpoints that ran, whether the work succeeded or not.
 fn while_stopped<T>(cluster: &mut Cluster, branch: &Branch, work: impl FnOnce() -> Result<T>) -> (Result<T>, Result<()>) {
     // Without a majority of the safekeepers, the work is refused, and the stop could not keep the unlogged tables.
     let confirmed = cluster.api().confirm_branch(&branch.tenant, &branch.id.to_string());
@@ -122,7 +122,7 @@ impl Stopped {
 
     fn stop(&mut self, cluster: &mut Cluster, branch: &Branch) -> Result<()> {
         let writers = cluster.settings.endpoints.iter().filter(|endpoint| {
-            let by_name = endpoint.at.is_none() && endpoint.is_on(branch) && cluster.machine().runs(endpoint);
+            let by_name = endpoint.point().is_none() && endpoint.is_on(branch) && cluster.machine().runs(endpoint);
             by_name || endpoint::writes_to(cluster, endpoint, branch)
         });
         let running: Vec<Endpoint> = writers.cloned().collect();

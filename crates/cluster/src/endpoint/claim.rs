@@ -1,4 +1,4 @@
-//! Finds or makes the endpoint for a start: one that writes to its branch, or a read-only one that shows a moment of it.
+//! Finds or makes the endpoint for a start: one that writes to its branch, a replica, or a read-only one that shows a moment.
 
 use super::orphan;
 use crate::cluster::Cluster;
@@ -9,7 +9,7 @@ use ironpage_agent::machine::endpoint::Endpoint;
 use ironpage_endpoint::api::{At, Branch, Kind};
 use ironpage_endpoint::names::{MAIN, branch_in_words};
 use ironpage_endpoint::place::Place;
-use ironpage_endpoint::{lease, progress, state};
+use ironpage_endpoint::{View, lease, progress, state};
 
 /// What a user asks for.
 pub struct Wanted<'a> {
@@ -20,6 +20,8 @@ pub struct Wanted<'a> {
     pub branch: Option<&'a str>,
     /// The moment that a read-only endpoint is to show.
     pub at: Option<At>,
+    /// Whether a new endpoint is to be a read replica.
+    pub is_replica: bool,
     pub takeover: Takeover,
 }
 
@@ -53,16 +55,20 @@ pub(crate) fn claim(cluster: &mut Cluster, wanted: &Wanted<'_>) -> Result<Claime
     };
     let branch = [named.as_deref(), known.as_ref().map(|known| known.branch.as_str()), namesake.as_deref()];
     let branch = branch.into_iter().flatten().next().unwrap_or(MAIN);
-    let read_only = wanted.at.is_some() || known.as_ref().is_some_and(|known| known.at.is_some());
+    check_kind(wanted, known.as_ref())?;
+    let read_only = wanted.at.is_some() || wanted.is_replica || known.as_ref().is_some_and(|known| known.at.is_some());
     let mut displaced = Vec::new();
     match place::find(cluster, tenant, branch) {
         // The pageserver does not answer. A known endpoint may start all the same: its supervisor waits for the pageserver.
         Err(error) if known.is_some() && wanted.at.is_none() && error.may_pass() => {}
         // A read-only endpoint finds what it shows by id, whatever has become of the branch's name.
-        Err(_) if known.is_some() && read_only && wanted.at.is_none() => {}
+        Err(_) if known.as_ref().is_some_and(|known| known.point().is_some()) && wanted.at.is_none() => {}
         found => {
             let place = found?;
             refuse_writes(&place, read_only)?;
+            if wanted.is_replica {
+                place.check_replicable()?;
+            }
             if !read_only {
                 displaced = serving(cluster, wanted.name, &place.branch);
             }
@@ -74,11 +80,29 @@ pub(crate) fn claim(cluster: &mut Cluster, wanted: &Wanted<'_>) -> Result<Claime
     }
     let mut endpoint = cluster.endpoint_for(wanted.name, tenant, branch)?;
     if let Some(at) = wanted.at {
-        take_snapshot(cluster, &mut endpoint, known.as_ref(), at)?;
+        take_snapshot(cluster, &mut endpoint, at)?;
+        cluster.update_endpoint(&endpoint);
+    } else if wanted.is_replica {
+        endpoint.at = Some(View::Head);
         cluster.update_endpoint(&endpoint);
     }
     cluster.save()?;
     Ok(Claimed { endpoint, displaced })
+}
+
+/// An endpoint never becomes one of another kind, because its clients rely on what it is.
+fn check_kind(wanted: &Wanted<'_>, known: Option<&Endpoint>) -> Result<()> {
+    let Some(known) = known else { return Ok(()) };
+    let (is, other) = match known.at {
+        None if wanted.at.is_some() => ("reads and writes", "read-only one"),
+        None if wanted.is_replica => ("reads and writes", "replica"),
+        Some(View::Head) if wanted.at.is_some() => ("is a replica of", "read-only one"),
+        Some(View::Head) if wanted.takeover == Takeover::Allowed => ("is a replica of", "read-write one"),
+        Some(View::At(_)) if wanted.is_replica => ("shows a point in time of", "replica"),
+        _ => return Ok(()),
+    };
+    let (name, on) = (&known.name, branch_in_words(&known.tenant, &known.branch));
+    Err(Error::Refused(format!("endpoint '{name}' {is} {on}: choose another name for a {other}")))
 }
 
 /// The other running endpoints that write to the branch, which a start on it fences.
@@ -115,15 +139,9 @@ fn refuse_writes(place: &Place, read_only: bool) -> Result<()> {
 }
 
 /// Takes a snapshot at `at`, and notes it in the endpoint. An endpoint that runs keeps the snapshot it has.
-fn take_snapshot(cluster: &Cluster, endpoint: &mut Endpoint, known: Option<&Endpoint>, at: At) -> Result<()> {
+fn take_snapshot(cluster: &Cluster, endpoint: &mut Endpoint, at: At) -> Result<()> {
     let name = &endpoint.name;
-    if known.is_some_and(|known| known.at.is_none()) {
-        return Err(Error::Refused(format!(
-            "endpoint '{name}' reads and writes {}: choose another name for a read-only one",
-            branch_in_words(&endpoint.tenant, &endpoint.branch)
-        )));
-    }
-    if let Some(point) = endpoint.at
+    if let Some(point) = endpoint.point()
         && state::is_supervised(&cluster.machine().paths(endpoint))?
     {
         return match at {
@@ -135,7 +153,7 @@ fn take_snapshot(cluster: &Cluster, endpoint: &mut Endpoint, known: Option<&Endp
         };
     }
     let created = lease::create(&cluster.api(), &endpoint.tenant, name, &endpoint.branch, Some(at))?;
-    endpoint.at = Some(lease::point_of(&created.branch)?);
+    endpoint.at = Some(View::At(lease::point_of(&created.branch)?));
     match at {
         At::Lsn(asked) if asked != created.lsn => {
             progress::line(&format!("endpoint {name}: no WAL record ends at {asked}, so it was rounded down to {}", created.lsn));

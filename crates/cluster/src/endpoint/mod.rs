@@ -20,7 +20,7 @@ use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::state::{self, State};
 use ironpage_endpoint::supervisor::{self, Begin};
 use ironpage_endpoint::sys::Signals;
-use ironpage_endpoint::{lease, progress};
+use ironpage_endpoint::{View, lease, progress};
 use ironpage_layout::TimelineId;
 use std::path::Path;
 use std::sync::Arc;
@@ -112,7 +112,7 @@ pub(crate) fn release_leases_of_dead(cluster: &Cluster, tenant: &str, branch: Ti
         else {
             continue;
         };
-        if endpoint.tenant != tenant || endpoint.at.is_none() || machine.runs(endpoint) {
+        if endpoint.tenant != tenant || endpoint.point().is_none() || machine.runs(endpoint) {
             continue;
         }
         // No supervisor can begin while this is held.
@@ -184,7 +184,11 @@ pub fn move_to(cluster: &mut Cluster, name: &str, branch: &str) -> Result<Endpoi
 
 /// Which moment of its branch an endpoint shows.
 pub fn shows(endpoint: &Endpoint) -> String {
-    endpoint.at.map_or("head".into(), |point| format!("read-only at {}", point.lsn))
+    match endpoint.at {
+        None => "head".into(),
+        Some(View::Head) => "replica".into(),
+        Some(View::At(point)) => format!("read-only at {}", point.lsn),
+    }
 }
 
 /// Like [`supervise`], in a unit of systemd.

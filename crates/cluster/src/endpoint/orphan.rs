@@ -36,7 +36,7 @@ pub fn in_words(endpoint: &Endpoint) -> String {
 /// Removes an orphaned endpoint whose name the user wants for another branch. Does nothing if it is not orphaned.
 pub(crate) fn free_name(cluster: &mut Cluster, endpoint: &Endpoint) -> Result<()> {
     let api = cluster.api();
-    let there = match endpoint.at {
+    let there = match endpoint.point() {
         Some(point) => api.find_branch(&endpoint.tenant, &point.timeline.to_string())?,
         None => api.find_branch(&endpoint.tenant, &endpoint.branch)?,
     };

@@ -40,7 +40,7 @@ pub fn set(dir: &Path, request: &Request) -> Result<String> {
         return Err(Error::Refused(format!(
             "endpoint '{name}' runs, and Postgres takes this change only when it starts: add --restart, which ends its sessions, or \
              run `ironpage endpoint stop {name}` first{}",
-            if old.at.is_some() { ". Both give up its point in time, if that has left the history" } else { "" }
+            if old.point().is_some() { ". Both give up its point in time, if that has left the history" } else { "" }
         )));
     }
     check_address(&cluster, &old, &new)?;

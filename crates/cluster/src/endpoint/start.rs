@@ -31,7 +31,9 @@ pub fn claim_and_start(dir: &Path, wanted: &Wanted<'_>, reset_setting: &[String]
         progress::line(&format!("endpoint {name} took over {on} from endpoint {other}, which is fenced and ends"));
     }
     let is_other_branch = branch.is_none() && endpoint.branch != name && endpoint.branch != MAIN;
-    if let Some(point) = endpoint.at.filter(|_| wanted.at.is_none()) {
+    if endpoint.is_replica() {
+        progress::line(&format!("endpoint {name} is a read replica of {}", branch_in_words(&endpoint.tenant, &endpoint.branch)));
+    } else if let Some(point) = endpoint.point().filter(|_| wanted.at.is_none()) {
         let on = branch_in_words(&endpoint.tenant, &endpoint.branch);
         progress::line(&format!("endpoint {name} is read-only, and shows {on} at {}", point.lsn));
     } else if is_other_branch || endpoint.tenant != wanted.tenant.unwrap_or(MAIN) {

@@ -222,7 +222,7 @@ fn postgres(cluster: &Cluster, endpoint: &Endpoint, state: Option<EndpointState>
         metrics: Some(cluster.metrics_url(machine.endpoint_metrics(endpoint))),
         data_dir: state.as_ref().and_then(|state| state.data_dir.clone()).unwrap_or(paths.dir),
         log: paths.log,
-        read_only_at: endpoint.at.map(|point| point.lsn.to_string()),
+        read_only_at: endpoint.point().map(|point| point.lsn.to_string()),
         orphaned,
         project: None,
         counters: BTreeMap::new(),
@@ -272,6 +272,7 @@ fn branch_status(
         survives_failures: survey.and_then(|survey| survey.failures_survived(branch)),
         project: None,
         slots: branch.slots.clone(),
+        replicas: branch.replicas.clone(),
     }
 }
 

@@ -100,6 +100,9 @@ pub struct BranchStatus {
     /// Its logical replication slots.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub slots: Vec<ironpage_storage_api::Slot>,
+    /// Its running read replicas.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replicas: Vec<ironpage_storage_api::Replica>,
 }
 
 impl Status {
@@ -153,6 +156,7 @@ mod tests {
             survives_failures: Some(1),
             project: None,
             slots: Vec::new(),
+            replicas: Vec::new(),
         };
         let text = serde_json::to_string(&Status {
             processes: vec![process],

@@ -10,9 +10,9 @@ use crate::store::{Session, rows};
 use crate::usage::quota;
 use crate::{names, settings, storage, values};
 use axum::Json;
-use ironpage_agent_wire::{self as wire, Report, State};
+use ironpage_agent_wire::{self as wire, Report, State, View};
 use ironpage_control_api::*;
-use ironpage_endpoint::api::Reach;
+use ironpage_endpoint::api::{Kind, Reach};
 use ironpage_endpoint::lease;
 use std::time::Duration;
 
@@ -47,12 +47,15 @@ async fn list(call: &Call, project_id: &str, branch_id: Option<&str>) -> Result<
     drop(db);
     let next_cursor = page.cut(&mut rows, |row| row.sequence);
     let reports = reports(&call.app, None).await;
-    Ok(Json(Endpoints { endpoints: rows.into_iter().map(|row| with_report(row, &reports)).collect(), next_cursor }))
+    let mut endpoints = Vec::from_iter(rows.into_iter().map(|row| with_report(row, &reports)));
+    add_lags(&call.app, &mut endpoints).await;
+    Ok(Json(Endpoints { endpoints, next_cursor }))
 }
 
 /// Create an endpoint
 ///
-/// A read-only endpoint shows a point in time of the branch's own history, and keeps it readable until the endpoint is deleted.
+/// A read-only endpoint shows a point in time of the branch's own history, and keeps it readable until the endpoint is deleted. A
+/// replica follows the branch.
 #[utoipa::path(post, path = "/v1/projects/{project}/branches/{branch}/endpoints", tag = "endpoints",
     request_body = Option<NewEndpoint>,
     responses((status = 201, description = "The endpoint accepts connections.", body = EndpointCreated)))]
@@ -77,7 +80,11 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
             ));
         }
         (Some(EndpointKind::ReadWrite) | None, None) => None,
-        _ => Some(find_moment(&call.app, call.branch().await?.1, &id, at).await?),
+        (Some(EndpointKind::Replica), Some(_)) => {
+            return Err(Error::invalid("a replica follows its branch. For a point in time, use the kind read_only"));
+        }
+        (Some(EndpointKind::Replica), None) => Some(check_replicable(&call.app, &call.branch().await?.1).await?),
+        _ => Some(View::At(find_moment(&call.app, call.branch().await?.1, &id, at).await?)),
     };
     let (db, project, branch) = call.lock_branch().await?;
     let check = match (moment, &branch.endpoint_id) {
@@ -118,6 +125,16 @@ async fn find_moment(app: &App, branch: rows::Branch, id: &str, at: Option<value
         holder.map(|holder| format!("create the endpoint on {}, which has it, or ", quoted(&holder.name))).unwrap_or_default();
     let name = quoted(&branch.name);
     Err(Error::new(Code::OutOfRange, format!("that point is not in the own history of {name}: {help}create a branch at it")))
+}
+
+async fn check_replicable(app: &App, branch: &rows::Branch) -> Result<View> {
+    if storage::branch(app, branch).await?.kind == Kind::Follow {
+        let name = quoted(&branch.name);
+        return Err(Error::conflict(format!(
+            "branch {name} follows another server, so it cannot have replicas. Use the kind read_only"
+        )));
+    }
+    Ok(View::Head)
 }
 
 fn check_ready(branch: &rows::Branch) -> Result<()> {
@@ -208,7 +225,23 @@ async fn change(call: &Call, prepare: impl Future<Output = Result<(Session, Plan
 
 pub async fn shown(app: &App, row: rows::Endpoint) -> Endpoint {
     let reports = reports(app, row.id.parse().ok().as_ref()).await;
-    with_report(row, &reports)
+    let mut endpoint = with_report(row, &reports);
+    add_lags(app, std::slice::from_mut(&mut endpoint)).await;
+    endpoint
+}
+
+/// The endpoints belong to one project. Their lags stay unknown if the storage does not answer.
+async fn add_lags(app: &App, endpoints: &mut [Endpoint]) {
+    let Some(running) = endpoints.iter().find(|it| it.kind == EndpointKind::Replica && it.state == EndpointState::Running) else {
+        return;
+    };
+    let Ok(Ok(branches)) = tokio::time::timeout(REPORT_TIME, storage::branches(app, &running.project_id)).await else { return };
+    for replica in branches.into_iter().flat_map(|branch| branch.replicas) {
+        if let Some(endpoint) = endpoints.iter_mut().find(|it| it.id == replica.name && it.state == EndpointState::Running) {
+            let applied_lsn = replica.applied_lsn.to_string();
+            endpoint.lag = Some(ReplicaLag { applied_lsn, bytes: replica.lag_bytes, milliseconds: replica.lag_ms });
+        }
+    }
 }
 
 /// Empty if the agent does not answer.
@@ -233,8 +266,13 @@ fn with_report(row: rows::Endpoint, reports: &[Report]) -> Endpoint {
         project_id: row.project_id,
         branch_id: row.branch_id,
         branch: row.branch,
-        kind: if row.moment.is_some() { EndpointKind::ReadOnly } else { EndpointKind::ReadWrite },
-        at_lsn: row.moment.map(|moment| moment.lsn.to_string()),
+        kind: match row.moment {
+            None => EndpointKind::ReadWrite,
+            Some(View::At(_)) => EndpointKind::ReadOnly,
+            Some(View::Head) => EndpointKind::Replica,
+        },
+        at_lsn: row.moment.and_then(View::point).map(|moment| moment.lsn.to_string()),
+        lag: None,
         state,
         message: report.and_then(|report| report.message.clone()),
         warnings: report.map(|report| report.warnings.clone()).unwrap_or_default(),

@@ -45,7 +45,7 @@ async fn prepare_reset(call: &Call) -> Result<(Session, Plan)> {
     let mut holds = vec![branch.id.clone()];
     let children = branches::descendants(&all, &holds, Backups::Stay);
     let mut readers = db.endpoints_below(&project.id, &holds).await?;
-    readers.retain(|endpoint| endpoint.moment.is_some() && !endpoint.is_deleting);
+    readers.retain(|endpoint| endpoint.moment.is_some_and(|view| view.point().is_some()) && !endpoint.is_deleting);
     if recursive != Some(true) && !(children.is_empty() && readers.is_empty()) {
         let lost = branches::listed(children.iter().map(|child| &child.name).chain(readers.iter().map(|reader| &reader.id)));
         let message = format!(

@@ -43,7 +43,7 @@ pub async fn restore(app: &App, operation: &Row, branch: &rows::Branch, at: Poin
     unless_done(app, operation, branch, restore.await.map(drop)).await
 }
 
-/// The old timeline becomes the backup's. Read-only endpoints show that timeline, so they move to the backup.
+/// The old timeline becomes the backup's. Read-only endpoints show that timeline, so they move to the backup. Replicas stay.
 pub async fn adopt_backup(app: &App, operation: &Row, backup_id: &str) -> Result<()> {
     let (old, name, branch_id) = (noted(operation)?, backup_id.to_string(), operation.branch_id()?);
     let rename = storage::change(app, &operation.project_id, move |api, tenant| match api.find_branch(tenant, &old)? {
@@ -54,8 +54,11 @@ pub async fn adopt_backup(app: &App, operation: &Row, backup_id: &str) -> Result
     let db = app.db().await?.begin().await?;
     db.lock_project(&operation.project_id).await?;
     passwords::copy(&db, branch_id, backup_id).await?;
-    db.change("UPDATE endpoints SET branch_id = $2 WHERE branch_id = $1 AND moment IS NOT NULL", &[&branch_id, &backup_id])
-        .await?;
+    db.change(
+        "UPDATE endpoints SET branch_id = $2 WHERE branch_id = $1 AND jsonb_typeof(moment) = 'object'",
+        &[&branch_id, &backup_id],
+    )
+    .await?;
     db.change("UPDATE branches SET is_created = true WHERE id = $1", &[&backup_id]).await?;
     db.commit().await
 }

@@ -165,7 +165,8 @@ impl Step {
             Step::CreateBranch { parent_id, at } => create_branch(app, &branch().await?, parent_id, *at).await?,
             Step::CheckMoment => {
                 let endpoint = app.db().await?.endpoint_by_id(operation.endpoint_id()?).await?;
-                if endpoint.moment.map(|at| at.timeline) != Some(storage::branch(app, &branch().await?).await?.id) {
+                let timeline = storage::branch(app, &branch().await?).await?.id;
+                if endpoint.moment.and_then(ironpage_agent_wire::View::point).is_some_and(|at| at.timeline != timeline) {
                     return Err(Error::conflict("the branch was reset or restored meanwhile. Try again"));
                 }
                 imports::check_adopted(app, &branch().await?, &endpoint).await?;

@@ -27,8 +27,8 @@ const NAMES: [&str; 7] = [
     // Logs and statistics.
     "log_autovacuum_min_duration log_connections log_disconnections log_lock_waits log_min_duration_sample \
      log_min_duration_statement log_statement log_statement_sample_rate log_temp_files track_functions track_io_timing",
-    // Logical replication.
-    "logical_decoding_work_mem wal_level wal_sender_timeout",
+    // Logical replication, and read replicas.
+    "logical_decoding_work_mem wal_level wal_sender_timeout hot_standby_feedback max_standby_streaming_delay",
     // Libraries.
     "shared_preload_libraries auto_explain.* cron.database_name cron.log_run cron.log_statement cron.timezone \
      pg_stat_statements.track pg_stat_statements.track_planning pg_stat_statements.track_utility",

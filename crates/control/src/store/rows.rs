@@ -5,7 +5,7 @@ use crate::deleted;
 use crate::error::{Error, Result, quoted};
 use crate::usage::largest::LargestSize;
 use crate::values::Time;
-use ironpage_agent_wire::{PointInTime, Restriction};
+use ironpage_agent_wire::{Restriction, View};
 use ironpage_control_api::{BranchState, Code, EndpointSettings, Origin, ProjectState};
 use serde::Deserialize;
 
@@ -86,7 +86,7 @@ pub struct Endpoint {
     pub is_created: bool,
     pub is_deleting: bool,
     pub is_held: bool,
-    pub moment: Option<PointInTime>,
+    pub moment: Option<View>,
     /// The settings that the user chose. The organisation's `largest` size may limit them.
     pub settings: EndpointSettings,
     #[serde(flatten)]
@@ -181,13 +181,7 @@ impl Session {
         self.change(&statement, &[&id, &from_id]).await.map(drop)
     }
 
-    pub async fn insert_endpoint(
-        &self,
-        id: &str,
-        branch_id: &str,
-        at: Option<PointInTime>,
-        settings: &EndpointSettings,
-    ) -> Result<()> {
+    pub async fn insert_endpoint(&self, id: &str, branch_id: &str, at: Option<View>, settings: &EndpointSettings) -> Result<()> {
         let (at, settings) = (at.map(serde_json::to_value).transpose()?, serde_json::to_value(settings)?);
         let statement = "INSERT INTO endpoints (id, branch_id, storage_name, moment, settings) \
             SELECT $1, id, storage_name, $3, $4 FROM branches WHERE id = $2";

@@ -17,7 +17,8 @@ use ironpage_storage_api::pageservers::{Drain, MoveTenant, Ordered, Pageservers,
 use ironpage_storage_api::scrub::Reports;
 use ironpage_storage_api::usage::Readings;
 use ironpage_storage_api::{
-    AddSafekeepers, Branches, Failure, NewTenant, PatchBranch, PatchTenant, PointInTime, Reset, ResetBranch, Tenants, bucket,
+    AddSafekeepers, Branches, Failure, NewTenant, PatchBranch, PatchTenant, PointInTime, ReplicaReport, Reset, ResetBranch,
+    Tenants, bucket,
 };
 use ironpage_storage_client::Peer;
 use ironpage_storage_client::ScrubRequest;
@@ -304,6 +305,15 @@ impl Api {
             &format!("{}/safekeepers", branch_path(tenant, branch)),
             Some(to_json(&AddSafekeepers { members: members.into() })?),
         )
+    }
+
+    /// Takes or renews the lease of a read replica.
+    pub fn renew_replica(&self, tenant: &str, branch: &str, name: &str, report: ReplicaReport) -> Result<Branch> {
+        self.ask(Method::Put, &format!("{}/replicas/{name}", branch_path(tenant, branch)), Some(to_json(&report)?))
+    }
+
+    pub fn end_replica(&self, tenant: &str, branch: &str, name: &str) -> Result<()> {
+        self.tell(Method::Delete, &format!("{}/replicas/{name}", branch_path(tenant, branch)), None)
     }
 
     /// The LSN just before the first commit after this time, which is in microseconds since 1970.

@@ -8,6 +8,7 @@ mod page;
 mod report;
 
 use crate::log::{self, Level};
+use crate::replica::Progress;
 use crate::specification::Specification;
 use crate::state::Phase;
 use crate::sys;
@@ -30,6 +31,7 @@ struct Observed {
     starts: u64,
     /// The last report of the present Postgres, and when it came.
     numbers: Option<(Numbers, Instant)>,
+    replica: Option<Arc<Progress>>,
 }
 
 #[derive(Clone)]
@@ -38,7 +40,7 @@ pub struct Monitor(Arc<Mutex<Observed>>);
 impl Monitor {
     /// Serves the endpoint's metrics until this process ends.
     pub fn start(endpoint: &Specification) -> Monitor {
-        let observed = Observed { endpoint: endpoint.clone(), phase: Phase::Starting, starts: 0, numbers: None };
+        let observed = Observed { endpoint: endpoint.clone(), phase: Phase::Starting, starts: 0, numbers: None, replica: None };
         let monitor = Monitor(Arc::new(Mutex::new(observed)));
         let (serving, endpoint) = (monitor.clone(), endpoint.clone());
         let serve = move || listener::serve(&endpoint, &|credentials| page::text(&serving.observed(), credentials));
@@ -54,6 +56,11 @@ impl Monitor {
 
     pub fn note(&self, phase: Phase) {
         self.observed().phase = phase;
+    }
+
+    /// Call this after [`Monitor::link`].
+    pub(crate) fn show_replica(&self, progress: &Arc<Progress>) {
+        self.observed().replica = Some(progress.clone());
     }
 
     /// The safekeepers that the last report calls unconnected.
@@ -73,7 +80,13 @@ impl Monitor {
     pub fn link(&self, endpoint: &Specification, timeline: TimelineId) -> Link {
         traces::export_to(endpoint.collector.as_ref(), "ironpage-endpoint");
         let mut observed = self.observed();
-        *observed = Observed { endpoint: endpoint.clone(), phase: observed.phase, starts: observed.starts + 1, numbers: None };
+        *observed = Observed {
+            endpoint: endpoint.clone(),
+            phase: observed.phase,
+            starts: observed.starts + 1,
+            numbers: None,
+            replica: None,
+        };
         let (monitor, start, name) = (self.clone(), observed.starts, endpoint.name.clone());
         let socket = sys::message_pair().and_then(|(ours, theirs)| {
             let receive = move || monitor.receive(&ours, start, (&name, timeline));

@@ -2,6 +2,8 @@
 
 use super::Observed;
 use super::report::Numbers;
+use crate::replica::Lag;
+use crate::specification::View;
 use crate::state::Phase;
 use ironpage_auth::Credentials;
 use ironpage_telemetry::metrics::{Metric, Page};
@@ -19,6 +21,8 @@ const THROTTLED: Metric = Metric("endpoint_throttled_seconds_total", "Time that 
 const CONNECTED: Metric = Metric("endpoint_safekeeper_connected", "1 while the endpoint is connected to the safekeeper.");
 const LAG_BYTES: Metric = Metric("endpoint_safekeeper_lag_bytes", "Flushed WAL that the safekeeper lacks.");
 const LAG_SECONDS: Metric = Metric("endpoint_safekeeper_lag_seconds", "Age of the oldest WAL that the safekeeper lacks.");
+const REPLICA_BYTES: Metric = Metric("endpoint_replica_lag_bytes", "Committed WAL that the replica has not applied.");
+const REPLICA_SECONDS: Metric = Metric("endpoint_replica_lag_seconds", "Age of the oldest WAL that the replica has not applied.");
 
 /// The names in a report, and the metrics that show them. A name that ends with `_ms` is shown in seconds.
 const VALUES: &[(&str, Metric)] = &[
@@ -48,7 +52,11 @@ const THROTTLES: [&str; 4] = ["quorum", "ingest", "bucket", "cache"];
 pub fn text(observed: &Observed, credentials: Option<&Credentials>) -> String {
     let (mut page, endpoint) = (Page::default(), &observed.endpoint);
     let name = ("endpoint", endpoint.name.as_str());
-    let mode = if endpoint.at.is_some() { "read-only" } else { "primary" };
+    let mode = match endpoint.at {
+        None => "primary",
+        Some(View::At(_)) => "read-only",
+        Some(View::Head) => "replica",
+    };
     let version = env!("CARGO_PKG_VERSION");
     page.set(
         INFO,
@@ -63,6 +71,10 @@ pub fn text(observed: &Observed, credentials: Option<&Credentials>) -> String {
     }
     if let Some(expiry) = credentials.and_then(Credentials::expiry) {
         page.set(CERTIFICATE, &[name], seconds(expiry));
+    }
+    if let Some(Lag { bytes, time }) = observed.replica.as_ref().map(|progress| progress.lag()) {
+        page.set(REPLICA_BYTES, &[name], bytes as f64);
+        page.set(REPLICA_SECONDS, &[name], time.as_secs_f64());
     }
     let mut dropped = traces::dropped();
     if let (Some((numbers, came)), Phase::Running | Phase::Stopping) = (&observed.numbers, observed.phase) {

@@ -9,6 +9,7 @@ mod crashes;
 mod old_dirs;
 mod primary;
 mod read_only;
+mod replica;
 mod watch;
 
 use crate::commands::RELOAD;
@@ -20,14 +21,14 @@ use crate::place::Place;
 use crate::process::Process;
 use crate::programs::Programs;
 use crate::server::{self, Choice};
-use crate::specification::{Source, Specification};
+use crate::specification::{Source, Specification, View};
 use crate::state::{self, Phase, State, SupervisorLock};
 use crate::sys::{Signals, Woken};
 use crate::user::Owner;
 use crate::{log, postgres};
 use blame::RESET_ADVICE;
 use crashes::{Crashes, pause_after};
-use ironpage_layout::{Lsn, Term};
+use ironpage_layout::{Lsn, Term, TimelineId};
 use ironpage_storage_client::Identity;
 use ironpage_telemetry::notice::{self, Notice};
 use std::fs;
@@ -99,6 +100,8 @@ pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -
         clearing: None,
         whole_dirs: Vec::new(),
         primary: None,
+        replayed: None,
+        wait_reason: None,
     };
     let mut rule = Rule::TakeOver;
     if let (Begin::Resume, Some(previous)) = (begin, &previous) {
@@ -146,7 +149,7 @@ pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -
 /// How a round ended; `ran` is how long Postgres accepted connections, if it ever did.
 enum End {
     Stopped,
-    /// The branch got another timeline before Postgres was started.
+    /// The branch got another timeline before Postgres was started, or a replica has asked for a restart.
     Replaced,
     Crashed {
         ran: Option<Duration>,
@@ -186,6 +189,10 @@ struct Supervisor {
     whole_dirs: Vec<PathBuf>,
     /// `None` for a read-only endpoint.
     primary: Option<Primary>,
+    /// The timeline of a replica's last Postgres, and the end of the WAL that this had got.
+    replayed: Option<(TimelineId, Lsn)>,
+    /// Why the next Postgres will be slow to accept connections.
+    wait_reason: Option<String>,
     monitor: Monitor,
 }
 
@@ -239,7 +246,8 @@ impl Supervisor {
 
     fn round(&mut self, rule: Rule) -> Result<End> {
         match self.endpoint.at {
-            Some(point) => self.read_only_round(point),
+            Some(View::At(point)) => self.read_only_round(point),
+            Some(View::Head) => self.replica_round(),
             None => self.primary_round(rule),
         }
     }

@@ -83,7 +83,7 @@ impl Supervisor {
     }
 
     /// Finds the endpoint's branch. A reset or a restore may have put another timeline under its name.
-    fn find_branch(&mut self) -> Result<Place> {
+    pub(super) fn find_branch(&mut self) -> Result<Place> {
         let mut attempts = 0;
         loop {
             // The branch may have been renamed.
@@ -99,7 +99,7 @@ impl Supervisor {
     /// Looks the branch up by its name. If there is none, takes the timeline of the last round: no endpoint hears of a
     /// rename over HTTP.
     fn place(&self) -> Result<Place> {
-        match (self.find(&self.endpoint.branch), self.state.timeline) {
+        match (self.find(&self.endpoint.branch), self.state.timeline.or(self.replayed.map(|(timeline, _)| timeline))) {
             (Err(Error::Api { code: ApiCode::NotFound, .. }), Some(timeline)) => match self.find(&timeline.to_string())? {
                 // After a restore, the old timeline is a backup, and no longer the branch.
                 place if matches!(place.branch.kind, Kind::Backup | Kind::Archive) => {
@@ -247,6 +247,7 @@ impl Supervisor {
             subscriptions: if is_own { Subscriptions::Own } else { Subscriptions::Inherited },
             copy,
             followed: place.is_as_followed(&self.endpoint.api(), &data_dir.path)?,
+            replica_xmin: place.branch.replicas.iter().filter_map(|replica| replica.xmin).min(),
         };
         ticket.write(&data_dir.path, &self.owner)?;
         let mut forks = received.forks;

@@ -58,7 +58,7 @@ impl Supervisor {
 
     /// Deletes the snapshot. If that fails, the snapshot expires by itself.
     pub(super) fn release_lease(&self) {
-        if self.endpoint.at.is_none() || self.endpoint.confinement.is_some() {
+        if self.endpoint.point().is_none() || self.endpoint.confinement.is_some() {
             return;
         }
         if let Err(error) = lease::release(&self.endpoint) {

@@ -33,7 +33,8 @@ impl Supervisor {
     ) -> Result<End> {
         let pid = child.id();
         self.state.postmaster = Process::of(pid as i32);
-        self.say(Phase::Starting, "waiting for postgres to accept connections");
+        let reason = self.wait_reason.take().inspect(|reason| log::write(log::Level::Warn, reason));
+        self.say(Phase::Starting, reason.as_deref().unwrap_or("waiting for postgres to accept connections"));
         let held =
             PidFd::open(pid as i32).map_err(|source| Error::Program { program: self.programs.postgres("postgres"), source })?;
         let mut ready_since: Option<Instant> = None;

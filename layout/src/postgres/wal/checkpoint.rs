@@ -13,7 +13,7 @@ use zerocopy::little_endian::{I32, U32, U64};
 pub struct CheckpointWal {
     /// Start of the checkpoint's record. pg_control must name it as the checkpoint, and redo starts there too.
     pub start: Lsn,
-    /// End of the checkpoint's record.
+    /// End of the last fabricated record.
     pub end: Lsn,
     /// The checkpoint as it was written.
     pub checkpoint: CheckPoint,
@@ -70,7 +70,20 @@ impl CheckpointWal {
         checkpoint.oldest_active_xid = U32::ZERO;
         let mut writer = WalWriter::new(major, at, prev, system_id);
         let payload = main_data_payload(&checkpoint.to_bytes());
-        let (_, end) = writer.append(Rmgr::Xlog as u8, xlog::CHECKPOINT_SHUTDOWN, 0, &payload);
+        writer.append(Rmgr::Xlog as u8, xlog::CHECKPOINT_SHUTDOWN, 0, &payload);
+        Ok(CheckpointWal::lay_out(&writer, prefix, checkpoint, major, system_id))
+    }
+
+    /// Puts the records of `writer`, of which `checkpoint` is the first, into segments after `prefix`.
+    pub(super) fn lay_out(
+        writer: &WalWriter,
+        prefix: &[u8],
+        checkpoint: CheckPoint,
+        major: Major,
+        system_id: u64,
+    ) -> CheckpointWal {
+        let (at, end) = (writer.start(), writer.position());
+        let first = Lsn(at.0 - prefix.len() as u64);
 
         let mut segments = Vec::new();
         for segment in first.segment()..=Lsn(end.0 - 1).segment() {
@@ -84,7 +97,7 @@ impl CheckpointWal {
             overlay(&mut bytes, segment_start, at, writer.bytes());
             segments.push((segment, bytes));
         }
-        Ok(CheckpointWal { start, end, checkpoint, segments })
+        CheckpointWal { start: at.record_start(), end, checkpoint, segments }
     }
 
     /// Returns `control` as it would be after a clean shutdown with this checkpoint.

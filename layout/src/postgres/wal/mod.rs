@@ -5,6 +5,7 @@ pub mod build;
 pub mod checkpoint;
 pub mod page_header;
 pub mod record;
+pub mod standby;
 pub mod stream;
 
 pub use blank::blank;

@@ -18,7 +18,7 @@ mod second_copy;
 mod setup;
 mod stop_warnings;
 mod stores;
-mod trimming;
+pub mod trimming;
 mod vault;
 pub mod writer;
 

@@ -11,6 +11,7 @@ mod isolation;
 pub mod machines;
 mod owner;
 mod proxy;
+mod replicas;
 mod resting;
 pub mod secrets;
 mod setup;

@@ -59,7 +59,7 @@ fn no_client_gets_a_physical_copy_or_poses_as_the_walproposer() {
     // Postgres would crash if it admitted as many as max_wal_senders, because the walproposer has one of those places.
     let mut sessions = Vec::from_iter((0..32).map(|_| session(&cluster)));
     sessions.iter_mut().for_each(|session| _ = session.must("IDENTIFY_SYSTEM"));
-    refused(LOGICAL, "IDENTIFY_SYSTEM", "exceeds max_wal_senders");
+    refused(LOGICAL, "IDENTIFY_SYSTEM", "standby connections exceeds");
     cluster.sql("insert into t values (1)");
     assert_eq!(cluster.sql("select count(*) from pg_stat_get_wal_senders() where sync_priority > 0"), "1");
     cluster.must(&["endpoint", "stop", "main"]);

@@ -44,7 +44,7 @@ fn slots_on(cluster: &Cluster, endpoint: &str) -> String {
 }
 
 /// Kills endpoint main with its supervisor, and deletes its data directory.
-fn destroy_endpoint(cluster: &Cluster) {
+pub fn destroy_endpoint(cluster: &Cluster) {
     let postgres = cluster.process("postgres", "main");
     let pid = postgres.pid.unwrap();
     let supervisor = crate::control::parent_of(pid);

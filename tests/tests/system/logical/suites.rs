@@ -62,5 +62,17 @@ fn run(sources: &Path, output: &Path, client: &Command) -> BTreeMap<String, Stri
         assert!(matches!(ended.status.code(), Some(0 | 1)), "{ended:?}");
     }
     let results = fs::read_dir(output.join("results")).unwrap().map(|entry| entry.unwrap().path());
-    results.map(|path| (path.file_name().unwrap().display().to_string(), fs::read_to_string(path).unwrap())).collect()
+    results
+        .map(|path| (path.file_name().unwrap().display().to_string(), without_own_slot(&fs::read_to_string(path).unwrap())))
+        .collect()
+}
+
+/// Leaves out the row of slot `ironpage`, and its record in expanded form. Only an endpoint uses that slot.
+fn without_own_slot(output: &str) -> String {
+    let mut is_in_record = false;
+    let is_kept = |line: &&str| {
+        is_in_record = line.ends_with("| ironpage") || is_in_record && !line.is_empty();
+        !is_in_record && !line.starts_with(" ironpage ") && !line.starts_with("-[ RECORD")
+    };
+    Vec::from_iter(output.lines().filter(is_kept)).join("\n")
 }

@@ -8,7 +8,7 @@ mod load;
 mod refusals;
 mod remote;
 mod rotation;
-mod scopes;
+pub mod scopes;
 
 use ironpage_tests::{Cluster, Process, signal, tls, wait_until};
 use std::fs;

@@ -148,6 +148,35 @@ pub fn check(cluster: &Cluster) {
     cluster.must(&["endpoint", "stop", "past"]);
 }
 
+/// A replica of branch main reads its pages and its WAL, and can neither write nor fence the primary.
+pub fn check_replica(cluster: &Cluster, name: &str) {
+    cluster.must(&["branch", "create", "sibling"]);
+    let [main, sibling] = ["main", "sibling"].map(|name| identity(cluster, name));
+    let [safekeeper, pageserver] = ["safekeeper", "pageserver"].map(|kind| listeners::first(cluster, kind, Protocol::Frames));
+    let point = number(&cluster.branch("sibling").parent_lsn.unwrap());
+    let replica = Holder { client: client(cluster), token: token_of_endpoint(cluster, name) };
+    replica.gets(&safekeeper, main, WAL_READER, &wal(point - 8, 0), WAL_DATA);
+    replica.may_not_send(&safekeeper, main, PROPOSER, &frame(VOTE_REQUEST, 1000, &[0; 8]));
+    replica.may_not_open(&safekeeper, main, &[ADMIN]);
+    let with_term = frame(GET_PAGES, 1000, &page(point)[page(point).len() - 48..]);
+    replica.gets(&pageserver, main, PAGE_READER, &with_term, PAGES);
+    for request in [frame(BASE_BACKUP, 1000, &[point, 0].map(u64::to_le_bytes).concat()), frame(CLEAN_STOP_REMOVE, 0, &[0; 16])] {
+        replica.may_not_send(&pageserver, main, ADMIN, &request);
+    }
+    for listener in [&safekeeper, &pageserver] {
+        replica.may_not_open(listener, sibling, &[PROPOSER, WAL_READER, PAGE_READER, ADMIN]);
+    }
+    let api = listeners::first(cluster, "pageserver", Protocol::Http);
+    for path in ["main/replicas/other".to_string(), format!("sibling/replicas/{name}"), "main/safekeepers".into()] {
+        assert_eq!(
+            api.http(&replica.client, &format!("PUT /v1/tenants/main/branches/{path}"), &replica.token, "").0,
+            403,
+            "{path}"
+        );
+    }
+    cluster.sql("create table still_the_primary as table pg_description");
+}
+
 fn creation_of(branch: Identity, lsn: u64) -> Vec<u8> {
     let places = [lsn, 0, 1].map(u64::to_le_bytes).concat();
     let rest = [150_000u32, 1, 0, 0, 0, 0].map(u32::to_le_bytes).concat();

@@ -31,6 +31,10 @@ pub async fn overview(visit: Visit) -> Page {
         let (path, said) = match visit.action() {
             "start" => (endpoint + "/start", "The endpoint runs."),
             "stop" => (endpoint + "/stop", "The endpoint is suspended. The next connection starts it again."),
+            "add-replica" => {
+                let added = api.operate(Method::POST, &format!("{path}/endpoints"), json!({ "kind": "replica" })).await;
+                return added.map(|_| Done::saying("The branch has a new read replica."));
+            }
             "add-endpoint" => (format!("{path}/endpoints"), "The branch has an endpoint now."),
             _ => return unknown_form(),
         };

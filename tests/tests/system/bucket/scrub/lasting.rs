@@ -157,7 +157,7 @@ fn a_file_is_not_evicted_while_its_object_waits_for_a_repair() {
 #[test]
 fn ingest_gets_past_wal_that_is_damaged_on_every_safekeeper() {
     let store = Server::start();
-    let cluster = up_on(&store, "scrub-ingest", Duration::from_secs(3600));
+    let cluster = up_on(&store, "scrub-ingest", Duration::ZERO);
     let (expected, closed) = (load(&cluster, 500), switch_wal(&cluster));
     cluster.wait_safekeepers_level(MINUTE);
     wait_confirmed(&cluster);

@@ -40,6 +40,13 @@ fn an_owner_publishes_through_the_proxy_and_a_slot_lets_the_endpoint_sleep() {
     wait_until("the subscribers keep it awake", MINUTE, || warnings().contains("2 replication slots"));
     assert_eq!(state(platform, &project), "running");
 
+    // An endpoint can subscribe over TLS too, although its Postgres may not enter the home directory of whoever started it.
+    let source = readable_by(&stock, platform, &feed);
+    platform.cluster.sql("create table t(id int primary key)");
+    platform.cluster.sql(&format!("create subscription e connection '{source}' publication p"));
+    wait_until("the endpoint has the rows", MINUTE, || platform.cluster.sql("select sum(id) from t") == "3");
+    platform.cluster.sql("drop subscription e");
+
     // The subscribers wake it again.
     platform.suspend(&project);
     wait_until("it runs", MINUTE, || state(platform, &project) == "running");

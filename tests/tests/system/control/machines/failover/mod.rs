@@ -3,6 +3,7 @@
 mod deputies;
 mod history;
 mod rack;
+mod replicas;
 mod subscribers;
 
 use super::servers::{Servers, daemons, join, power_off, refusal, run};

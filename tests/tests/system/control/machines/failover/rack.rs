@@ -32,6 +32,13 @@ pub struct Database {
 }
 
 impl Database {
+    /// The same database through another endpoint.
+    pub fn at(&self, uri: &str) -> Database {
+        Database { name: self.name.clone(), tenant: self.tenant.clone(), uri: uri.into() }
+    }
+}
+
+impl Database {
     pub fn pooled(&self, rack: &Rack) -> Database {
         let uri = rack.run(0, &format!("connstr --pooled --project {}", self.name)).trim().into();
         Database { name: self.name.clone(), tenant: self.tenant.clone(), uri }

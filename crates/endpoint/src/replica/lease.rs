@@ -1,0 +1,107 @@
+//! A replica's lease at the pageserver. It keeps the history that the replica reads, and carries its xmin and its lag. The answers
+//! say where the branch's WAL is.
+
+use super::Progress;
+use crate::api::{ApiCode, Branch};
+use crate::creation;
+use crate::error::{Error, Result};
+use crate::log::{self, Level};
+use crate::place::Place;
+use crate::specification::{Source, Specification};
+use ironpage_layout::Lsn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+const RENEW_EVERY: Duration = Duration::from_secs(1);
+/// The pageserver may wait two seconds for the primary to heed a new xmin.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// Renews the lease until this is dropped, and then gives it up.
+pub struct Lease {
+    is_lost: Arc<AtomicBool>,
+    renewing: Option<(Sender<()>, JoinHandle<()>)>,
+}
+
+struct Holder {
+    source: Source,
+    specification: Specification,
+    /// The ids of the tenant and the branch.
+    ids: [String; 2],
+    progress: Arc<Progress>,
+    /// The branch's safekeepers, for which `specification` has the roster.
+    members: Vec<u64>,
+}
+
+impl Lease {
+    /// Also returns the pageserver's last record.
+    pub fn take(source: &Source, specification: &Specification, place: &Place, progress: &Arc<Progress>) -> Result<(Lease, Lsn)> {
+        let mut holder = Holder {
+            source: source.clone(),
+            specification: specification.clone(),
+            ids: [place.tenant.to_string(), place.branch.id.to_string()],
+            progress: progress.clone(),
+            members: members_of(&place.branch),
+        };
+        let head = holder.renew()?;
+        let (is_lost, (running, stopped)) = (Arc::new(AtomicBool::new(false)), channel());
+        let told = is_lost.clone();
+        let thread = std::thread::spawn(move || {
+            let mut has_failed = false;
+            while stopped.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
+                let renewed = holder.renew();
+                match &renewed {
+                    Err(Error::Api { code: ApiCode::OutOfRange, .. }) => told.store(true, Ordering::Relaxed),
+                    Err(error) if !has_failed => log::write(Level::Warn, &format!("cannot report to the pageserver: {error}")),
+                    _ => {}
+                }
+                has_failed = renewed.is_err();
+            }
+            // Otherwise the lease expires.
+            if !has_failed {
+                let [tenant, branch] = &holder.ids;
+                let _ = holder.specification.api_with_patience(PATIENCE).end_replica(tenant, branch, &holder.specification.name);
+            }
+        });
+        Ok((Lease { is_lost, renewing: Some((running, thread)) }, head))
+    }
+
+    /// Whether the pageserver has collected the history that the replica reads.
+    pub fn is_lost(&self) -> bool {
+        self.is_lost.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if let Some((running, thread)) = self.renewing.take() {
+            drop(running);
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Holder {
+    fn renew(&mut self) -> Result<Lsn> {
+        let ([tenant, branch], api) = (&self.ids, self.specification.api_with_patience(PATIENCE));
+        let branch = api.renew_replica(tenant, branch, &self.specification.name, self.progress.report())?;
+        if members_of(&branch) != self.members {
+            self.specification.roster = (self.source)()?.roster;
+        }
+        let safekeepers =
+            if branch.safekeepers.is_empty() { Vec::new() } else { creation::contacts(&self.specification, &branch)?.peers() };
+        // This machine's roster may not have a new safekeeper yet.
+        if safekeepers.len() == members_of(&branch).len() {
+            self.members = members_of(&branch);
+        }
+        self.progress.note_branch(branch.last_record_lsn, safekeepers);
+        Ok(branch.last_record_lsn)
+    }
+}
+
+fn members_of(branch: &Branch) -> Vec<u64> {
+    let all = std::collections::BTreeSet::from_iter(branch.safekeepers.iter().chain(&branch.next_safekeepers).copied());
+    all.into_iter().collect()
+}

@@ -1,0 +1,130 @@
+//! What a replica's threads know about it and its branch.
+
+use ironpage_layout::Lsn;
+use ironpage_storage_api::ReplicaReport;
+use ironpage_storage_client::Peer;
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// WAL that becomes known within this time shares a mark. So the lag is this exact, as long as there is room for the marks.
+const MARK_EVERY: Duration = Duration::from_millis(10);
+const MARKS_MAX: usize = 100_000;
+/// Postgres connects five times a second while it can neither store nor read the next record.
+const VAIN_CONNECTIONS_MAX: u32 = 25;
+
+pub struct Progress(Mutex<Known>);
+
+struct Known {
+    applied: Lsn,
+    /// The end of the WAL that Postgres has got.
+    sent: Lsn,
+    xmin: Option<u64>,
+    /// The WAL receiver's connections that have ended since replay last moved.
+    vain_connections: u32,
+    /// Ends of committed WAL that is not applied yet, and since when each is known.
+    marks: VecDeque<(Lsn, Instant)>,
+    /// The pageserver's last record, and the branch's safekeepers, as of the lease's last renewal.
+    ingested: Lsn,
+    safekeepers: Vec<Peer>,
+}
+
+/// Committed WAL that is not applied yet, and for how long its oldest part is known.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Lag {
+    pub bytes: u64,
+    pub time: Duration,
+}
+
+impl Progress {
+    pub(super) fn new(start: Lsn, xmin: Option<u64>) -> Progress {
+        let (marks, safekeepers) = (VecDeque::new(), Vec::new());
+        Progress(Mutex::new(Known {
+            applied: start,
+            sent: start,
+            xmin,
+            vain_connections: 0,
+            marks,
+            ingested: start,
+            safekeepers,
+        }))
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn note_committed(&self, lsn: Lsn) {
+        let known = &mut *self.known();
+        let is_full = known.marks.len() == MARKS_MAX;
+        match known.marks.back_mut() {
+            Some((last, since)) if lsn <= *last || since.elapsed() < MARK_EVERY || is_full => *last = lsn.max(*last),
+            _ if lsn > known.applied => known.marks.push_back((lsn, Instant::now())),
+            _ => {}
+        }
+    }
+
+    pub(super) fn note_sent(&self, lsn: Lsn) {
+        let mut known = self.known();
+        known.sent = known.sent.max(lsn);
+    }
+
+    /// Postgres may belong to an untrusted user, so it is not believed beyond what it was sent.
+    pub(super) fn note_applied(&self, lsn: Lsn) {
+        let known = &mut *self.known();
+        if lsn.min(known.sent) > known.applied {
+            (known.applied, known.vain_connections) = (lsn.min(known.sent), 0);
+        }
+        while known.marks.pop_front_if(|(end, _)| *end <= known.applied).is_some() {}
+    }
+
+    pub(super) fn note_disconnect(&self) {
+        let mut known = self.known();
+        known.vain_connections = known.vain_connections.saturating_add(1);
+    }
+
+    /// Whether Postgres fails again and again on WAL that a new start would not need, because the pageserver has ingested it.
+    pub(super) fn is_stuck(&self) -> bool {
+        let known = self.known();
+        known.vain_connections >= VAIN_CONNECTIONS_MAX && known.ingested > known.applied
+    }
+
+    pub(super) fn note_xmin(&self, xmin: Option<u64>) {
+        self.known().xmin = xmin;
+    }
+
+    pub(super) fn note_branch(&self, ingested: Lsn, safekeepers: Vec<Peer>) {
+        self.note_committed(ingested);
+        let mut known = self.known();
+        (known.ingested, known.safekeepers) = (ingested, safekeepers);
+    }
+
+    pub(super) fn ingested(&self) -> Lsn {
+        self.known().ingested
+    }
+
+    pub(super) fn safekeepers(&self) -> Vec<Peer> {
+        self.known().safekeepers.clone()
+    }
+
+    pub(super) fn applied(&self) -> Lsn {
+        self.known().applied
+    }
+
+    /// No query has seen anything later.
+    pub fn sent(&self) -> Lsn {
+        self.known().sent
+    }
+
+    pub fn lag(&self) -> Lag {
+        let known = self.known();
+        let ends = known.marks.front().zip(known.marks.back());
+        ends.map(|((_, since), (last, _))| Lag { bytes: last.since(known.applied), time: since.elapsed() }).unwrap_or_default()
+    }
+
+    pub(super) fn report(&self) -> ReplicaReport {
+        let Lag { bytes, time } = self.lag();
+        let known = self.known();
+        ReplicaReport { applied_lsn: known.applied, lag_bytes: bytes, lag_ms: time.as_millis() as u64, xmin: known.xmin }
+    }
+}

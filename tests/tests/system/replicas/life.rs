@@ -1,0 +1,109 @@
+//! What operators do with replicas, and what they see of them.
+
+use super::{MINUTE, catch_up, log, reported, same, start, wait_for};
+use crate::bucket::trimming::write_until_trimmed;
+use crate::collection::{flush_early, set_history, wait_collected};
+use ironpage_tests::{Cluster, signal, wait_until};
+
+#[test]
+fn a_replica_follows_with_a_token_that_cannot_write_and_shows_its_lag() {
+    let cluster = Cluster::prepare("replica-tls");
+    cluster.must(&["up", "--detach", "--no-restart", "--tls", "--port-base", &cluster.port_base.to_string()]);
+    cluster.sql("create table t as select 1 id");
+    start(&cluster);
+    assert_eq!(cluster.sql_on("r", "table t"), "1");
+    for (sql, words) in [("insert into t values (2)", "read-only transaction"), ("select pg_promote()", "cannot be promoted")] {
+        assert!(cluster.try_sql_on("r", "postgres", sql).unwrap_err().contains(words), "{sql}");
+    }
+    crate::secure::scopes::check_replica(&cluster, "r");
+
+    cluster.sql_on("r", "select pg_wal_replay_pause()");
+    wait_for(&cluster, "select pg_get_wal_replay_pause_state()", "paused");
+    cluster.sql("insert into t select generate_series(2, 1000)");
+    wait_until("the lag shows", MINUTE, || {
+        let replica = reported(&cluster);
+        replica["lag_bytes"].as_u64() > Some(50_000) && replica["lag_ms"].as_u64() > Some(500)
+    });
+    assert!(cluster.must(&["status"]).contains("REPLICA") && cluster.must(&["endpoint", "list"]).contains("replica"));
+    cluster.sql_on("r", "select pg_wal_replay_resume()");
+    assert_eq!(same(&cluster, "select count(*) from t"), "1000");
+    wait_until("the lag is gone", MINUTE, || reported(&cluster)["lag_ms"] == 0);
+    cluster.must(&["endpoint", "stop", "r"]);
+    assert!(reported(&cluster).is_null());
+}
+
+#[test]
+fn a_replica_stays_one_and_stays_with_its_branch() {
+    let cluster = Cluster::up("replica-verbs");
+    cluster.sql("create table t as select 1 id");
+    let then = cluster.sql("select pg_current_wal_lsn()");
+    cluster.sql("insert into t values (2)");
+    start(&cluster);
+    cluster.must(&["endpoint", "start", "past", "--at", &then]);
+    for (line, words) in [
+        ("main --replica", "reads and writes"),
+        ("past --replica", "shows a point in time"),
+        ("r --take-over", "is a replica"),
+        (&format!("r --at {then}"), "is a replica"),
+        ("other --replica --branch at-past", "cannot have replicas"),
+    ] {
+        let said = cluster.must_fail(1, &Vec::from_iter(["endpoint", "start"].into_iter().chain(line.split(' '))));
+        assert!(said.contains(words), "{line}: {said}");
+    }
+    cluster.must(&["branch", "restore", "main", "--at", &then]);
+    cluster.sql("insert into t values (3)");
+    assert_eq!(same(&cluster, "select sum(id) from t"), "4");
+    cluster.must(&["restart"]);
+    cluster.must(&["endpoint", "stop", "r"]);
+    cluster.must(&["endpoint", "start", "r"]);
+    cluster.sql("insert into t values (4)");
+    assert_eq!(same(&cluster, "select sum(id) from t"), "8");
+
+    // It can stop while its replay waits for a page.
+    cluster.sql("create table cold as select 1 id; create index on cold using brin(id)");
+    cluster.must(&["endpoint", "stop", "r"]);
+    start(&cluster);
+    cluster.kill(&cluster.nth("pageserver", 0));
+    cluster.sql("insert into cold values (2)");
+    wait_until("replay waits", MINUTE, || log(&cluster).contains("waiting for the pageserver"));
+    cluster.must(&["endpoint", "stop", "r"]);
+}
+
+#[test]
+fn a_replica_that_lags_keeps_its_history_and_gets_trimmed_wal() {
+    let cluster = Cluster::up("replica-behind");
+    let _pageserver = flush_early(&cluster);
+    set_history(&cluster, "main", 0);
+    cluster.sql("create table t as select g id, 1 n from generate_series(1, 5000) g");
+    start(&cluster);
+    let receiver = || cluster.sql_on("r", "select pid from pg_stat_wal_receiver where status = 'streaming'").parse().ok();
+    let receiver = ironpage_tests::eventually("the replica streams", MINUTE, receiver);
+    signal(receiver, libc::SIGSTOP);
+    cluster.sql("update t set n = 2");
+    cluster.sql(&format!("create table more as select {} from generate_series(1, 14000) g", crate::collection::NOISE));
+    let later = cluster.sql("select pg_current_wal_lsn()");
+    cluster.kill(&cluster.nth("safekeeper", 2));
+    write_until_trimmed(&cluster, "main");
+    assert_eq!(cluster.sql_on("r", "select sum(n) from t"), "5000");
+
+    // The next receiver asks for WAL that only the bucket has.
+    [libc::SIGTERM, libc::SIGCONT].into_iter().for_each(|number| signal(receiver, number));
+    assert_eq!(same(&cluster, "select sum(n), (select count(*) from filler) from t"), "10000|14000");
+    wait_collected(&cluster, "main", &later);
+    catch_up(&cluster);
+    assert_eq!(log(&cluster).matches("ready after").count(), 1);
+}
+
+#[test]
+fn a_replica_that_cannot_store_wal_restarts_after_it() {
+    let cluster = Cluster::up("replica-stuck");
+    cluster.sql("create table t as select 1 id");
+    start(&cluster);
+    let next = cluster.sql("select pg_walfile_name(pg_current_wal_lsn() + 16 * 1024 * 1024)");
+    let wal = cluster.process("postgres", "r").data_dir.join("pg_wal");
+    std::fs::set_permissions(&wal, std::os::unix::fs::PermissionsExt::from_mode(0o500)).unwrap();
+    assert!(!wal.join(next).exists());
+    cluster.sql("select pg_switch_wal(); insert into t values (2)");
+    assert_eq!(same(&cluster, "select sum(id) from t"), "3");
+    assert!(log(&cluster).contains("it cannot store or read the next WAL"));
+}

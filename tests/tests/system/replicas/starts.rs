@@ -1,0 +1,105 @@
+//! A replica starts at any moment, whatever the primary is doing then.
+
+use super::{MINUTE, catch_up, log, same, start, start_with, wait_for};
+use crate::logical::destroy_endpoint;
+use ironpage_tests::{Cluster, Outcome, wait_until};
+
+const IDS: &str = "select string_agg(id::text, ' ' order by id) from t";
+
+#[test]
+fn open_transactions_become_visible_when_they_commit_and_never_otherwise() {
+    let cluster = Cluster::up("replica-open");
+    cluster.sql("create table t(id int primary key); insert into t values (1)");
+    let [mut commits, mut aborts, mut crashes] = [2, 3, 4].map(|id| {
+        let mut session = cluster.session();
+        session.must(&format!("begin; insert into t values ({id})"));
+        session
+    });
+    // More subtransactions than Postgres lists for a standby.
+    commits.must(
+        "do $$ begin for i in 100..199 loop begin insert into t values (i); exception when others then end; end loop; end $$",
+    );
+    cluster.sql("begin; insert into t values (5); savepoint s; insert into t values (6); prepare transaction 'p'");
+    cluster.sql("insert into t values (7)");
+
+    start(&cluster);
+    // This read would mark the rows as aborted, if the replica did not know of their transactions.
+    assert_eq!(cluster.sql_on("r", IDS), "1 7");
+    commits.must("commit");
+    aborts.must("rollback");
+    assert_eq!(same(&cluster, "select count(*), sum(id) from t where id < 100"), "3|10");
+    assert_eq!(same(&cluster, "select count(*) from t"), "103");
+
+    // Neither needs a running primary.
+    cluster.sql("delete from t where id >= 100");
+    destroy_endpoint(&cluster);
+    assert!(matches!(crashes.run("commit", MINUTE), Outcome::Failed(_)));
+    cluster.must(&["endpoint", "start", "late", "--replica"]);
+    assert_eq!(cluster.sql_on("late", IDS), "1 2 7");
+    cluster.must(&["endpoint", "start", "main"]);
+    cluster.must(&["endpoint", "stop", "main"]);
+    cluster.must(&["endpoint", "start", "later", "--replica"]);
+    assert_eq!(cluster.sql_on("later", IDS), "1 2 7");
+    assert_eq!(cluster.process("postgres", "main").pid, None);
+
+    cluster.must(&["endpoint", "start", "main"]);
+    cluster.sql("commit prepared 'p'");
+    for name in ["r", "late", "later"] {
+        wait_until(&format!("{name} has the prepared rows"), MINUTE, || cluster.sql_on(name, IDS) == "1 2 5 6 7");
+    }
+    assert_eq!(log(&cluster).matches("ready after").count(), 1);
+}
+
+#[test]
+fn a_replica_of_a_new_branch_follows_its_first_primary_and_not_its_parent() {
+    let cluster = Cluster::up("replica-new");
+    cluster.sql("create table t as select 1 id");
+    let mut open = cluster.session();
+    open.must("begin; insert into t values (2)");
+    cluster.sql("insert into t values (3)");
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "start", "r", "--replica", "--branch", "dev"]);
+    open.must("commit");
+    assert_eq!(cluster.sql_on("r", IDS), "1 3");
+    cluster.must(&["endpoint", "start", "dev"]);
+    cluster.sql_on("dev", "insert into t values (4)");
+    wait_for(&cluster, IDS, "1 3 4");
+}
+
+#[test]
+fn a_table_that_was_locked_before_the_start_does_not_change_under_a_reader() {
+    let cluster = Cluster::up("replica-lock");
+    cluster.sql("create table t as select generate_series(1, 1000) id");
+    start_with(&cluster, &[("max_standby_streaming_delay", "100ms")]);
+    cluster.must(&["endpoint", "stop", "r"]);
+    let mut dropping = cluster.session();
+    dropping.must("begin; drop table t");
+    cluster.sql("create table other()");
+    start(&cluster);
+    let mut reader = cluster.session_on("r");
+    // The primary lists its locks every 15 seconds, and the reader waits if that has happened.
+    reader.send("begin; select count(*) from t; select pg_sleep(60)");
+    wait_for(&cluster, "select count(*) from pg_locks where relation = 't'::regclass and mode = 'AccessShareLock'", "1");
+    dropping.must("commit");
+    let outcome = reader.answer(MINUTE / 2);
+    assert!(matches!(&outcome, Outcome::Failed(why) if why.contains("conflict with recovery") || why.contains("does not exist")));
+    catch_up(&cluster);
+}
+
+#[test]
+fn with_thousands_of_open_subtransactions_a_start_waits_for_their_end() {
+    let cluster = Cluster::up("replica-many");
+    cluster.sql("create table t(id int)");
+    let mut session = cluster.session();
+    session.must("begin; do $$ begin for i in 1..3000 loop begin insert into t values (i); exception when others then end; end loop; end $$");
+    cluster.sql("insert into t values (0)");
+    std::thread::scope(|scope| {
+        scope.spawn(|| start(&cluster));
+        let path = cluster.process("postgres", "main").log.with_file_name("postgres-r.log");
+        wait_until("the start waits", MINUTE, || {
+            std::fs::read_to_string(&path).is_ok_and(|log| log.contains("waits until they end"))
+        });
+        session.must("commit; checkpoint");
+    });
+    assert_eq!(same(&cluster, "select count(*) from t"), "3001");
+}
