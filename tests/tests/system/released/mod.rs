@@ -8,6 +8,7 @@ pub mod faults;
 mod interfaces;
 mod pageservers;
 mod safekeepers;
+mod slots;
 mod versions;
 
 use std::path::{Path, PathBuf};
