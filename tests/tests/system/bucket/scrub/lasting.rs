@@ -166,27 +166,25 @@ fn ingest_gets_past_wal_that_is_damaged_on_every_safekeeper() {
     let copies = [0, 1, 2].map(|number| segment(number).unwrap());
     let offset = fs::read(&copies[0]).unwrap().iter().rposition(|byte| *byte != 0).unwrap() - 1000;
     copies.iter().for_each(|file| invert(file, offset as u64));
-    let ingest_again = || {
-        let pageserver = cluster.nth("pageserver", 0);
-        let mut command = cluster.command_of(&pageserver);
-        cluster.kill(&pageserver);
-        Load(start_again(&mut command, &pageserver))
-    };
+    let pageserver = cluster.nth("pageserver", 0);
+    let mut command = cluster.command_of(&pageserver);
+    cluster.kill(&pageserver);
     let assert_rows = || {
         cluster.must(&["endpoint", "start", "main"]);
         assert_eq!(cluster.sql(ALL_ROWS), expected);
         cluster.must(&["endpoint", "stop", "main"]);
     };
 
-    let _first = ingest_again();
+    let first = Load(start_again(&mut command, &pageserver));
     assert_rows();
-    wait_logged(&cluster.nth("pageserver", 0), &["is damaged on every safekeeper, and was read from the bucket"]);
+    wait_logged(&pageserver, &["is damaged on every safekeeper, and was read from the bucket"]);
 
     // Without a good copy it stops, and goes on by itself once there is one.
     invert_object(&store, &newest(&store, &closed), offset);
-    let _second = ingest_again();
-    wait_for_problem(&cluster, "ingest stopped at");
+    drop(first);
+    let _second = Load(start_again(&mut command, &pageserver));
+    wait_logged(&pageserver, &["ingest stopped at"]);
     invert(&copies[1], offset as u64);
-    wait_logged(&cluster.nth("pageserver", 0), &["it has found an intact copy of the WAL"]);
+    wait_logged(&pageserver, &["it has found an intact copy of the WAL"]);
     assert_rows();
 }
