@@ -50,7 +50,7 @@ pub fn prepare(
     let (received, prepared_max) = without_requirements(received)?;
     let segment = FirstSegment::create(data_dir, lsn, blank_page(programs.major, lsn, system_id))?;
     control::write(data_dir, &received, lsn, system_id, segment)?;
-    let (_, mut settings) = configure(specification, data_dir, &received, reset)?;
+    let (_, mut settings) = configure(specification, data_dir, &received, settings::is_of_a_machine, reset)?;
     settings.extend([
         ("primary_conninfo", String::new()),
         // Postgres logs a line whenever it looks for new WAL, and there never is any.
@@ -102,6 +102,7 @@ pub(crate) fn configure<'a>(
     specification: &Specification,
     data_dir: &'a DataDir,
     received: &Received,
+    is_not_inherited: impl Fn(&str) -> bool,
     reset: &[String],
 ) -> Result<(BranchFiles<'a>, Vec<(&'static str, String)>)> {
     received.forks.write(data_dir)?;
@@ -109,7 +110,7 @@ pub(crate) fn configure<'a>(
     let mut files = BranchFiles::new(data_dir, received.files.clone());
     postgres::write_defaults(&mut files, data_dir)?;
     files.create_included_dirs()?;
-    files.leave_out_settings(settings::is_of_a_machine)?;
+    files.leave_out_settings(is_not_inherited)?;
     files.add_own_settings(&specification.paths)?;
     files.leave_out_settings(|name| settings::is_among(name, reset))?;
     let mut settings = postgres::settings_beside(&files, received)?;

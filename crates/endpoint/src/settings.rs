@@ -84,6 +84,11 @@ pub fn is_of_a_machine(name: &str) -> bool {
     OF_A_MACHINE.contains(&name.to_ascii_lowercase().as_str())
 }
 
+/// Whether the setting only sizes the memory of queries. A replica takes these over from its branch.
+pub fn is_of_queries(name: &str) -> bool {
+    ["effective_cache_size", "temp_file_limit", "work_mem"].iter().any(|known| known.eq_ignore_ascii_case(name))
+}
+
 /// Whether Postgres takes the value for true. It accepts any unambiguous beginning (parse_bool_with_len, utils/adt/bool.c).
 pub fn is_on(value: &str) -> bool {
     let value = value.to_ascii_lowercase();

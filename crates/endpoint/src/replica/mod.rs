@@ -67,7 +67,13 @@ pub fn prepare(request: Request<'_>, data_dir: &DataDir) -> Result<(Feed, Vec<(&
     let fetch = || basebackup::fetch_latest(&specification.present_pageserver(), place.identity(), least_lsn, data_dir);
     let received = library::install_beside(specification, programs, fetch)?;
     let (lsn, stored) = (received.lsn, ControlFile::read(&received.control)?);
-    let (files, mut settings) = readonly::configure(specification, data_dir, &received, reset)?;
+    let (files, mut settings) = readonly::configure(
+        specification,
+        data_dir,
+        &received,
+        |name| settings::is_of_a_machine(name) && !settings::is_of_queries(name),
+        reset,
+    )?;
     settings.extend([
         ("primary_conninfo", sender::CONNECTION_STRING.into()),
         ("primary_slot_name", String::new()),
@@ -96,7 +102,7 @@ pub fn prepare(request: Request<'_>, data_dir: &DataDir) -> Result<(Feed, Vec<(&
     // Before `head`, the primary may have removed rows without regard to this replica.
     control::replace(data_dir, &standby::control(&wal, &stored, if has_feedback { head.max(lsn) } else { lsn }))?;
     let wal_source = source::WalSource::new(specification, place, &progress);
-    let sender = Sender::start(data_dir, place.identity(), (lsn, seam), wal_source, &progress)?;
+    let sender = Sender::start(data_dir, place.identity(), seam, wal_source, &progress)?;
     let ticket = Ticket {
         mode: Mode::Replica,
         start_lsn: lsn,

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 /// WAL that becomes known within this time shares a mark. So the lag is this exact, as long as there is room for the marks.
 const MARK_EVERY: Duration = Duration::from_millis(10);
 const MARKS_MAX: usize = 100_000;
-/// Postgres connects five times a second while it can neither store nor read the next record.
-const VAIN_CONNECTIONS_MAX: u32 = 25;
+/// While Postgres cannot store or read the next record, its WAL receiver ends at once, or never connects.
+const UNCONNECTED_MAX: Duration = Duration::from_secs(5);
 
 pub struct Progress(Mutex<Known>);
 
@@ -20,8 +20,8 @@ struct Known {
     /// The end of the WAL that Postgres has got.
     sent: Lsn,
     xmin: Option<u64>,
-    /// The WAL receiver's connections that have ended since replay last moved.
-    vain_connections: u32,
+    /// When the WAL receiver's last steady connection ended, unless it has another by now.
+    unconnected_since: Option<Instant>,
     /// Ends of committed WAL that is not applied yet, and since when each is known.
     marks: VecDeque<(Lsn, Instant)>,
     /// The pageserver's last record, and the branch's safekeepers, as of the lease's last renewal.
@@ -43,7 +43,7 @@ impl Progress {
             applied: start,
             sent: start,
             xmin,
-            vain_connections: 0,
+            unconnected_since: None,
             marks,
             ingested: start,
             safekeepers,
@@ -72,21 +72,24 @@ impl Progress {
     /// Postgres may belong to an untrusted user, so it is not believed beyond what it was sent.
     pub(super) fn note_applied(&self, lsn: Lsn) {
         let known = &mut *self.known();
-        if lsn.min(known.sent) > known.applied {
-            (known.applied, known.vain_connections) = (lsn.min(known.sent), 0);
+        if lsn <= known.sent {
+            known.applied = known.applied.max(lsn);
         }
         while known.marks.pop_front_if(|(end, _)| *end <= known.applied).is_some() {}
     }
 
     pub(super) fn note_disconnect(&self) {
-        let mut known = self.known();
-        known.vain_connections = known.vain_connections.saturating_add(1);
+        self.known().unconnected_since.get_or_insert_with(Instant::now);
+    }
+
+    pub(super) fn note_steady_connection(&self) {
+        self.known().unconnected_since = None;
     }
 
     /// Whether Postgres fails again and again on WAL that a new start would not need, because the pageserver has ingested it.
     pub(super) fn is_stuck(&self) -> bool {
         let known = self.known();
-        known.vain_connections >= VAIN_CONNECTIONS_MAX && known.ingested > known.applied
+        known.unconnected_since.is_some_and(|since| since.elapsed() > UNCONNECTED_MAX) && known.ingested > known.applied
     }
 
     pub(super) fn note_xmin(&self, xmin: Option<u64>) {

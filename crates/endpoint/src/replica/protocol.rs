@@ -16,7 +16,7 @@ const TEXT_TYPE: u32 = 25;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Asked {
     IdentifySystem,
-    StartReplication(Lsn),
+    StartReplication,
     Applied(Lsn),
     /// With its epoch.
     Xmin(Option<u64>),
@@ -44,7 +44,7 @@ fn parse(kind: u8, body: &[u8]) -> Option<Asked> {
     match (kind, body.first()?) {
         (b'Q', _) => match Vec::from_iter(std::str::from_utf8(body).ok()?.trim_end_matches('\0').split(' '))[..] {
             ["IDENTIFY_SYSTEM"] => Some(Asked::IdentifySystem),
-            ["START_REPLICATION", lsn, "TIMELINE", "1"] => lsn.parse().ok().map(Asked::StartReplication),
+            ["START_REPLICATION", _, "TIMELINE", "1"] => Some(Asked::StartReplication),
             _ => None,
         },
         (b'd', b'r') => word(17).map(|lsn| Asked::Applied(Lsn(lsn))),
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn reads_what_a_wal_receiver_sends_and_nothing_else() {
         let asked = |kind, parts: &[&[u8]]| read(&mut &message(kind, parts)[..]).unwrap();
-        assert_eq!(asked(b'Q', &[b"START_REPLICATION 1/3000000 TIMELINE 1\0"]), Asked::StartReplication(Lsn(0x1_0300_0000)));
+        assert_eq!(asked(b'Q', &[b"START_REPLICATION 1/3000000 TIMELINE 1\0"]), Asked::StartReplication);
         assert_eq!(asked(b'd', &[b"r", &[9; 16], &77u64.to_be_bytes(), &[0; 9]]), Asked::Applied(Lsn(77)));
         assert_eq!(asked(b'd', &[b"h", &[9; 8], &[0, 0, 0, 5, 0, 0, 0, 2], &[0; 8]]), Asked::Xmin(Some(2 << 32 | 5)));
         assert_eq!(asked(b'd', &[b"h", &[9; 8], &[0, 0, 0, 0, 0, 0, 0, 2], &[0; 8]]), Asked::Xmin(None));

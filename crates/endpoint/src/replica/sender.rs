@@ -6,7 +6,6 @@ use super::source::WalSource;
 use crate::error::{AtPath, Result};
 use crate::paths::DataDir;
 use ironpage_layout::Lsn;
-use ironpage_layout::postgres::wal::MAX_RECORD_SIZE;
 use ironpage_layout::postgres::wal::standby::Seam;
 use ironpage_storage_client::Identity;
 use std::fs::File;
@@ -22,8 +21,8 @@ use std::time::{Duration, Instant};
 pub const CONNECTION_STRING: &str = "host=/proc/self/cwd port=1 user=replica";
 const SOCKET: &str = ".s.PGSQL.1";
 
-/// No more WAL than this waits for replay on the replica's disk. The longest record must fit.
-const UNAPPLIED_BYTES_MAX: u64 = MAX_RECORD_SIZE as u64 + (64 << 20);
+/// No further record is sent while this much WAL waits for replay on the replica's disk.
+const UNAPPLIED_BYTES_MAX: u64 = 256 << 20;
 /// The receiver keeps each message in memory.
 const PIECE_BYTES_MAX: usize = 1 << 20;
 /// How often the receiver is asked how far replay is: while it lags, and otherwise.
@@ -38,17 +37,15 @@ pub struct Sender {
 
 struct Service {
     identity: Identity,
-    start: Lsn,
     seam: Seam,
     progress: Arc<Progress>,
 }
 
 impl Sender {
-    /// The data directory has the WAL up to `start`.
     pub fn start(
         data_dir: &DataDir,
         identity: Identity,
-        (start, seam): (Lsn, Seam),
+        seam: Seam,
         mut source: WalSource,
         progress: &Arc<Progress>,
     ) -> Result<Sender> {
@@ -58,7 +55,7 @@ impl Sender {
             std::os::unix::fs::lchown(&path, Some(user), Some(group)).at("change the owner of", &path)?;
         }
         let sender = Sender { listener: OwnedFd::from(listener.try_clone().at("listen at", &path)?).into() };
-        let service = Service { identity, start, seam, progress: progress.clone() };
+        let service = Service { identity, seam, progress: progress.clone() };
         std::thread::spawn(move || {
             // After the socket's shutdown, `accept` fails with EINVAL.
             let is_open =
@@ -85,38 +82,39 @@ impl Service {
     fn serve(&self, mut stream: &UnixStream, source: &mut WalSource) -> io::Result<()> {
         protocol::read_body(&mut stream)?;
         stream.write_all(&protocol::welcome(self.identity))?;
-        let from = loop {
+        loop {
             match protocol::read(&mut stream)? {
                 Asked::IdentifySystem => stream.write_all(&protocol::system(self.identity, self.progress.sent()))?,
-                // The receiver always asks for whole segments, but writes each piece where that belongs.
-                Asked::StartReplication(lsn) => break lsn.clamp(self.start, self.progress.sent()),
+                Asked::StartReplication => break,
                 _ => return Ok(()),
             }
-        };
+        }
+        // The receiver asks for whole segments. But it has all that is applied, and writes each piece where that belongs.
+        source.seek(self.progress.applied());
         stream.write_all(&protocol::begin_stream())?;
         let connection = Connection { stream, writing: Mutex::new(()), is_open: AtomicBool::new(true) };
         std::thread::scope(|scope| {
             scope.spawn(|| connection.end_after(self.take_replies(stream)));
             scope.spawn(|| connection.end_after(self.ask_for_replies(&connection)));
-            connection.end_after(self.send_wal(&connection, source, from));
+            connection.end_after(self.send_wal(&connection, source));
         });
         Ok(())
     }
 
-    fn send_wal(&self, connection: &Connection<'_>, source: &mut WalSource, mut next: Lsn) -> io::Result<()> {
+    fn send_wal(&self, connection: &Connection<'_>, source: &mut WalSource) -> io::Result<()> {
+        let mut sent = Lsn::INVALID;
         while connection.is_open() {
-            if next.since(self.progress.applied()) > UNAPPLIED_BYTES_MAX {
+            if sent.since(self.progress.applied()) > UNAPPLIED_BYTES_MAX {
                 source.disconnect();
                 std::thread::sleep(ASK_EVERY);
                 continue;
             }
-            let mut wal = source.read(next);
-            self.seam.apply(next, &mut wal);
-            for piece in wal.chunks(PIECE_BYTES_MAX) {
-                let message = protocol::wal(next, piece);
-                next = next + piece.len() as u64;
-                self.progress.note_sent(next);
-                connection.send(&message)?;
+            let (begin, mut wal) = source.read();
+            self.seam.apply(begin, &mut wal);
+            sent = begin + wal.len() as u64;
+            self.progress.note_sent(sent);
+            for (at, piece) in (begin.0..).step_by(PIECE_BYTES_MAX).zip(wal.chunks(PIECE_BYTES_MAX)) {
+                connection.send(&protocol::wal(Lsn(at), piece))?;
             }
         }
         Ok(())
@@ -134,8 +132,11 @@ impl Service {
     }
 
     fn ask_for_replies(&self, connection: &Connection<'_>) -> io::Result<()> {
-        let mut asked = Instant::now();
+        let (began, mut asked) = (Instant::now(), Instant::now());
         while connection.is_open() {
+            if began.elapsed() > KEEPALIVE_EVERY {
+                self.progress.note_steady_connection();
+            }
             std::thread::sleep(ASK_EVERY);
             if self.progress.applied() < self.progress.sent() || asked.elapsed() > KEEPALIVE_EVERY {
                 asked = Instant::now();

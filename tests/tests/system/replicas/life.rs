@@ -1,9 +1,13 @@
 //! What operators do with replicas, and what they see of them.
 
 use super::{MINUTE, catch_up, log, reported, same, start, wait_for};
+use crate::branch_starts::files_at;
 use crate::bucket::trimming::write_until_trimmed;
 use crate::collection::{flush_early, set_history, wait_collected};
 use ironpage_tests::{Cluster, signal, wait_until};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 
 #[test]
 fn a_replica_follows_with_a_token_that_cannot_write_and_shows_its_lag() {
@@ -106,4 +110,53 @@ fn a_replica_that_cannot_store_wal_restarts_after_it() {
     cluster.sql("select pg_switch_wal(); insert into t values (2)");
     assert_eq!(same(&cluster, "select sum(id) from t"), "3");
     assert!(log(&cluster).contains("it cannot store or read the next WAL"));
+}
+
+#[test]
+fn damaged_wal_comes_from_another_safekeeper_and_damage_on_its_own_disk_restarts_it() {
+    let cluster = Cluster::up("replica-damage");
+    cluster.sql("create table t(id int)");
+    cluster.set_and_restart(&[("work_mem", "77MB")]);
+    start(&cluster);
+    assert_eq!(cluster.sql_on("r", "show work_mem"), "77MB");
+    // Returns the segment and an offset among the new rows.
+    let insert = || {
+        let before = cluster.sql("select pg_current_wal_insert_lsn()");
+        cluster.sql("insert into t select generate_series(1, 2000)");
+        let place =
+            cluster.sql(&format!("select file_name, file_offset from pg_walfile_name_offset('{before}'::pg_lsn + 50000)"));
+        place.split_once('|').map(|(name, offset)| (name.to_string(), offset.parse::<u64>().unwrap())).unwrap()
+    };
+    let damage =
+        |file: PathBuf, offset| File::options().write(true).open(file).unwrap().write_all_at(&[0x55; 64], offset).unwrap();
+
+    // Each safekeeper lacks another record.
+    let supervisor = crate::control::parent_of(cluster.process("postgres", "r").pid.unwrap());
+    signal(supervisor, libc::SIGSTOP);
+    cluster.sql("select pg_logical_emit_message(true, 'fills the socket', repeat('x', 12000000))");
+    cluster.sql("select pg_switch_wal()");
+    let places = [0, 1, 2].map(|_| insert());
+    cluster.sql("select pg_switch_wal()");
+    cluster.sql("insert into t values (0)");
+    catch_up_pageserver(&cluster);
+    for (number, (name, offset)) in places.into_iter().enumerate() {
+        damage(files_at(&cluster.nth("safekeeper", number), &cluster.branch("main").id).unwrap().join(name), offset);
+    }
+    signal(supervisor, libc::SIGCONT);
+    assert_eq!(same(&cluster, "select count(*) from t"), "6001");
+    assert_eq!(log(&cluster).matches("ready after").count(), 1);
+
+    cluster.sql_on("r", "select pg_wal_replay_pause()");
+    wait_for(&cluster, "select pg_get_wal_replay_pause_state()", "paused");
+    let (name, offset) = insert();
+    wait_for(&cluster, &format!("select pg_last_wal_receive_lsn() >= '{}'", cluster.sql("select pg_current_wal_lsn()")), "t");
+    damage(cluster.process("postgres", "r").data_dir.join("pg_wal").join(name), offset);
+    cluster.sql_on("r", "select pg_wal_replay_resume()");
+    assert_eq!(same(&cluster, "select count(*) from t"), "8001");
+}
+
+/// A new branch waits for the pageserver.
+fn catch_up_pageserver(cluster: &Cluster) {
+    cluster.wait_safekeepers_level(MINUTE);
+    cluster.must(&["branch", "create", "ingested"]);
 }
