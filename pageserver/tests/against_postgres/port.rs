@@ -12,7 +12,7 @@ use ironpage_io::time::timeout;
 use ironpage_layout::postgres::rmgr::Rmgr;
 use ironpage_layout::postgres::wal::build::{WalWriter, main_data_payload};
 use ironpage_layout::wire::admin::{ImportEnd, TimelineCreate};
-use ironpage_layout::wire::basebackup::{ALL_PAGES, BaseBackupEnd, Item};
+use ironpage_layout::wire::basebackup::{ALL_PAGES, BaseBackupEnd, Item, LATEST};
 use ironpage_layout::wire::hello::Role;
 use ironpage_layout::wire::{ErrorCode, Kind};
 use ironpage_layout::{BlockNumber, Fork, Lsn, NodeId, RelTag, TenantId, Term};
@@ -275,7 +275,12 @@ async fn base_backups(pageserver: &Pageserver, wal: &Wal) {
 
 /// A base backup with all pages has every page of every fork except free space maps, once and in order.
 async fn whole_base_backup(pageserver: &Pageserver, admin: &mut Client, wal: &Wal) {
-    assert_eq!(admin.base_backup_with(2, Term(3), wal.end, 20).await.1.code(), ErrorCode::Protocol);
+    for flags in [4, ALL_PAGES | LATEST] {
+        assert_eq!(admin.base_backup_with(flags, Term(3), wal.end, 20).await.1.code(), ErrorCode::Protocol);
+    }
+    // A replica gets the newest state, and its term fences nobody.
+    let (_, reply) = admin.base_backup_with(LATEST, Term(9), wal.start, 20).await;
+    assert_eq!((BaseBackupEnd::decode(&reply.payload).unwrap().lsn.get(), reply.term), (wal.end.0, Term(3)));
     let (items, reply) = admin.base_backup_with(ALL_PAGES, Term(3), wal.end, 20).await;
     assert_eq!(BaseBackupEnd::decode(&reply.payload).unwrap().items.get(), items.len() as u64);
     let (mut sizes, mut found) = (BTreeMap::new(), BTreeMap::<_, Vec<u8>>::new());

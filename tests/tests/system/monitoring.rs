@@ -155,8 +155,9 @@ fn with_tls_all_metrics_are_served_but_only_with_a_token() {
         value(&page, "fetched_pages_total") > Some(800.0) && value(&page, "safekeeper_connected") == Some(3.0)
     });
 
+    crate::replicas::start(&cluster);
     let pages: Vec<String> = targets(&cluster).iter().map(|(_, url)| scrape(url)).collect();
-    assert_eq!(pages.len(), 5);
+    assert_eq!((pages.len(), pages.iter().filter_map(|page| value(page, "replica_lag_bytes")).count()), (6, 1));
     // promtool wants all times in seconds. This one forecast is in days on purpose.
     let linted = |page: &String| page.replace("ironpage_disk_full_in_days", "ironpage_disk_full_in_seconds");
     pages.iter().for_each(|page| promtool(&["check", "metrics"], &linted(page)));

@@ -10,7 +10,7 @@ use ironpage_control_api::{PostgresSetting, PostgresSettingsChange};
 use std::collections::BTreeSet;
 
 /// A final `*` stands for any ending. docs/guides/owner.md sums this up.
-const NAMES: [&str; 7] = [
+const NAMES: [&str; 6] = [
     // Formats and defaults of sessions.
     "bytea_output client_min_messages datestyle default_text_search_config default_toast_compression default_transaction_isolation \
      extra_float_digits intervalstyle lc_monetary lc_numeric lc_time timezone xmloption",
@@ -27,12 +27,14 @@ const NAMES: [&str; 7] = [
     // Logs and statistics.
     "log_autovacuum_min_duration log_connections log_disconnections log_lock_waits log_min_duration_sample \
      log_min_duration_statement log_statement log_statement_sample_rate log_temp_files track_functions track_io_timing",
-    // Logical replication, and read replicas.
-    "logical_decoding_work_mem wal_level wal_sender_timeout hot_standby_feedback max_standby_streaming_delay",
     // Libraries.
     "shared_preload_libraries auto_explain.* cron.database_name cron.log_run cron.log_statement cron.timezone \
      pg_stat_statements.track pg_stat_statements.track_planning pg_stat_statements.track_utility",
 ];
+
+/// For logical replication and read replicas. No commit depends on them, and the extension refuses `wal_level = minimal`.
+const OF_REPLICATION: &str =
+    "hot_standby_feedback logical_decoding_work_mem max_standby_streaming_delay wal_level wal_sender_timeout";
 
 /// These size shared memory. A larger value could keep Postgres from starting, and then the API could not change it back. The first
 /// is in MB, and takes space in the bucket instead.
@@ -52,7 +54,8 @@ const MADE_FOR_PRELOADING: [&str; 3] = ["auto_explain", "pg_cron", "pg_stat_stat
 pub fn is_allowed(name: &str) -> bool {
     let is_plain = name.bytes().all(|byte| byte.is_ascii_lowercase() || b"_.".contains(&byte));
     let matches = |pattern: &str| pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start));
-    is_plain && NAMES.iter().flat_map(|names| names.split(' ')).chain(BOUNDED.map(|(name, _)| name)).any(matches)
+    let listed = NAMES.iter().chain([&OF_REPLICATION]).flat_map(|names| names.split(' '));
+    is_plain && listed.chain(BOUNDED.map(|(name, _)| name)).any(matches)
 }
 
 /// Returns the change with its names in small letters. Postgres checks the values later.

@@ -48,6 +48,9 @@ impl Comparison<'_> {
     pub fn control(&self) {
         let mut ours = *self.head.control().expect("pg_control");
         let theirs = self.control_on_disk();
+        // Postgres leaves this 0 at a shutdown. Ingest notes for replicas that no older transaction runs.
+        let oldest_active_xid = std::mem::take(&mut ours.checkpoint_copy.oldest_active_xid);
+        assert_eq!(oldest_active_xid.get(), theirs.checkpoint_copy.next_xid.get() as u32);
         assert_eq!(ours.checkpoint_copy, theirs.checkpoint_copy);
         // The time of the last write, the state and the LSN of unlogged relations are not in WAL.
         (ours.time, ours.state, ours.unlogged_lsn) = (theirs.time, theirs.state, theirs.unlogged_lsn);
