@@ -53,6 +53,8 @@ fn compare(name: &str, both: &[(&str, &str)], ours: &[(&str, &str)]) -> Cluster 
 /// Runs both suites of the Makefile. Returns the output of each test.
 fn run(sources: &Path, output: &Path, client: &Command) -> BTreeMap<String, String> {
     let makefile = fs::read_to_string(sources.join("Makefile")).unwrap().replace("\\\n", " ");
+    // The Makefile of Postgres 17 names this test through a variable.
+    let makefile = makefile.replace("$(SLOT_CREATION_TST)", "slot_creation_error");
     for (variable, program) in [("REGRESS = ", "regress/pg_regress"), ("ISOLATION = ", "isolation/pg_isolation_regress")] {
         let tests = makefile.lines().find_map(|line| line.strip_prefix(variable)).unwrap();
         let mut command = driver(program, client);
