@@ -96,6 +96,17 @@ tests:
         exp_samples: []
       - {expr: *IronpageIngestBehind, eval_time: 6m, exp_samples: [{labels: '{instance="bad"}', value: 1}]}
 
+  - name: IronpageReplicaBehind
+    interval: 1m
+    input_series:
+      - {series: 'ironpage_endpoint_replica_lag_seconds{instance="bad"}', values: 90+60x90}
+      - {series: 'ironpage_endpoint_replica_lag_seconds{instance="good"}', values: 30x90}
+    promql_expr_test:
+      - expr: &IronpageReplicaBehind 'count by (instance) (ALERTS{alertname="IronpageReplicaBehind", alertstate="firing"})'
+        eval_time: 4m
+        exp_samples: []
+      - {expr: *IronpageReplicaBehind, eval_time: 6m, exp_samples: [{labels: '{instance="bad"}', value: 1}]}
+
   - name: IronpageWritersThrottled
     interval: 1m
     input_series:

@@ -63,6 +63,16 @@ groups:
           action: >-
             `ironpage status` says whether ingest has stopped. Otherwise check the pageserver's CPU, disk and compaction backlog.
 
+      - alert: IronpageReplicaBehind
+        expr: ironpage_endpoint_replica_lag_seconds > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.endpoint }} answers from a state that is over a minute old."
+          action: >-
+            Its log says whether it gets WAL. Replay may also be paused, wait for a query, or lack CPU. A restart of the replica
+            begins at the newest state.
+
       - alert: IronpageWritersThrottled
         expr: rate(ironpage_endpoint_throttled_seconds_total[5m]) > 0.5
         for: 15m

@@ -140,6 +140,7 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
             }
         }
     }
+    problems.extend(known.iter().flat_map(problems::of_replicas));
     problems.extend(followers.iter().filter_map(problems::of_follower));
     problems.extend(problems::of_process_monitor(cluster));
     problems.extend(frozen::problems(cluster, &endpoints, &followers));

@@ -1,4 +1,4 @@
-//! What operators do with replicas, and what they see of them.
+//! A replica's commands, status and failures.
 
 use super::{MINUTE, catch_up, log, reported, same, start, wait_for};
 use crate::branch_starts::files_at;
@@ -34,6 +34,20 @@ fn a_replica_follows_with_a_token_that_cannot_write_and_shows_its_lag() {
     wait_until("the lag is gone", MINUTE, || reported(&cluster)["lag_ms"] == 0);
     cluster.must(&["endpoint", "stop", "r"]);
     assert!(reported(&cluster).is_null());
+}
+
+#[test]
+fn a_replica_that_is_a_minute_behind_is_a_problem() {
+    let cluster = Cluster::up("replica-problem");
+    start(&cluster);
+    cluster.sql_on("r", "select pg_wal_replay_pause()");
+    wait_for(&cluster, "select pg_get_wal_replay_pause_state()", "paused");
+    cluster.sql("create table t as select 1 id");
+    cluster.must(&["status", "--check"]);
+    wait_until("the lag is a problem", 2 * MINUTE, || cluster.json(&["status"])["problems"][0]["subject"] == "replica r");
+    cluster.must_fail(1, &["status", "--check"]);
+    cluster.sql_on("r", "select pg_wal_replay_resume()");
+    wait_until("the problem is gone", MINUTE, || cluster.json(&["status"])["problems"][0].is_null());
 }
 
 #[test]
