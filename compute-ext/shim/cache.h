@@ -219,7 +219,7 @@ typedef struct IronpageIngest
 	XLogRecPtr	last_record_lsn;
 	XLogRecPtr	disk_consistent_lsn;
 	uint64		limit_bytes_per_s;	/* or IRONPAGE_NO_LIMIT */
-	uint64		replica_xmin;	/* with its epoch, or 0 */
+	uint64		replica_xmin;	/* as in Feedback, layout/src/wire/pages.rs */
 	char		stopped[IRONPAGE_REASON_SIZE];	/* empty while ingest goes on */
 	char		limit_reason[IRONPAGE_REASON_SIZE];
 } IronpageIngest;

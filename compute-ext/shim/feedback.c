@@ -16,6 +16,9 @@
 #define KEEP_US (5 * 1000 * 1000)
 /* An older xmin is ignored, because transaction ids are compared modulo 2^32. */
 #define AGE_MAX (UINT64CONST(1) << 30)
+/* Mirror the constants of Feedback, layout/src/wire/pages.rs. */
+#define NO_REPLICA 0
+#define NO_XMIN 1
 
 void
 ironpage_feedback_apply(void)
@@ -43,6 +46,9 @@ ironpage_feedback_note(uint64 xmin)
 {
 	static uint64 missing_since_us;
 
+	ironpage_shared->has_replicas = xmin != NO_REPLICA;
+	if (xmin == NO_XMIN)
+		xmin = 0;
 	if (xmin != 0)
 		missing_since_us = 0;
 	else if (missing_since_us == 0)

@@ -156,6 +156,7 @@ typedef struct IronpageShared
 	pg_atomic_uint64 applied_lsn;	/* a standby reads pages as of this LSN: X, or the end of a replica's last record */
 	pg_atomic_uint64 replaying_lsn; /* the end of the record that a replica is replaying, or else applied_lsn */
 	pg_atomic_uint64 replica_xmin;	/* on a primary: the oldest xmin of its replicas, or 0 */
+	volatile bool has_replicas; /* on a primary; only the janitor sets it */
 	pg_atomic_uint64 init_generation;	/* increased when an init fork is created or removed */
 	pg_atomic_uint64 vacuum_generation; /* see janitor.c */
 	pg_atomic_uint64 last_pass_unacked; /* blocks that the janitor's last pass could not drop, by reason */

@@ -59,6 +59,7 @@ extern int	ironpage_rs_proposer_received(IronpageProposer *proposer, uint32 memb
 										  uint64 now_ms);
 extern int	ironpage_rs_proposer_wal(IronpageProposer *proposer, uint64 end, uint64 now_ms);
 extern int	ironpage_rs_proposer_tick(IronpageProposer *proposer, uint64 now_ms);
+extern int	ironpage_rs_proposer_set_has_replicas(IronpageProposer *proposer, bool has_replicas);
 extern int	ironpage_rs_proposer_return_lease(IronpageProposer *proposer, uint64 now_ms);
 extern int	ironpage_rs_proposer_next(IronpageProposer *proposer, IronpageProposerWork *work);
 extern int	ironpage_rs_proposer_supply(IronpageProposer *proposer, const uint8 *wal, size_t length);

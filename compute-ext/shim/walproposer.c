@@ -526,6 +526,7 @@ ironpage_walproposer_main(Datum arg)
 		if (stalled && ironpage_stall_find_members(now_ms))
 			replace_proposer();
 		ironpage_safekeepers_connect(proposer, now_ms);
+		ironpage_proposer_check(ironpage_rs_proposer_set_has_replicas(proposer, ironpage_shared->has_replicas));
 		flushed = GetFlushRecPtr(NULL);
 		ironpage_proposer_check(ironpage_rs_proposer_wal(proposer, last_lsn != InvalidXLogRecPtr ? last_lsn : flushed, now_ms));
 		ironpage_proposer_check(ironpage_rs_proposer_tick(proposer, now_ms));

@@ -179,6 +179,19 @@ pub unsafe extern "C" fn ironpage_rs_proposer_tick(worker: *mut Worker, now_ms: 
 /// # Safety
 /// As for [`with`].
 #[unsafe(no_mangle)]
+pub unsafe extern "C" fn ironpage_rs_proposer_set_has_replicas(worker: *mut Worker, has_replicas: bool) -> i32 {
+    // SAFETY: the caller's promise.
+    unsafe {
+        with(worker, |worker| {
+            worker.set_has_replicas(has_replicas);
+            Ok(0)
+        })
+    }
+}
+
+/// # Safety
+/// As for [`with`].
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn ironpage_rs_proposer_return_lease(worker: *mut Worker, now_ms: u64) -> i32 {
     // SAFETY: the caller's promise.
     unsafe {

@@ -335,6 +335,11 @@ impl Worker {
         self.actions.extend(out);
     }
 
+    /// See [`Proposer::set_has_replicas`].
+    pub fn set_has_replicas(&mut self, has_replicas: bool) {
+        self.proposer.set_has_replicas(has_replicas);
+    }
+
     /// See [`Proposer::return_lease`].
     pub fn return_lease(&mut self, now_ms: u64) {
         let mut out = Vec::new();

@@ -148,11 +148,17 @@ impl IngestStatus {
 }
 
 payload! {
-    /// What a primary's replicas need. The payload of an `IngestStatusReply` follows.
+    /// Tells a primary about its replicas. The payload of an `IngestStatusReply` follows.
     Feedback, 8 {
-        /// The oldest xmin of the replicas with hot_standby_feedback, with its epoch. 0 if there is none.
+        /// The oldest xmin of the replicas with hot_standby_feedback, with its epoch, or one of the constants.
         xmin: U64,
     }
+}
+
+/// No transaction has one of these ids (FirstNormalTransactionId, access/transam.h).
+impl Feedback {
+    pub const NO_REPLICA: u64 = 0;
+    pub const NO_XMIN: u64 = 1;
 }
 
 /// How much WAL the endpoint may write, so that no disk fills up. On the wire: `LIMIT_FOLLOWS`, the rate, and the text.

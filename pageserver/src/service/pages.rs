@@ -197,7 +197,7 @@ impl Main {
         }
         let limit = limit.as_ref().map(|(bytes_per_s, why)| WriteLimit { bytes_per_s: *bytes_per_s, why });
         let mut frame = Vec::new();
-        let xmin = wants_feedback.then(|| timeline.xmin_for_primary(Lsn(request.wait_for.get())).unwrap_or(0));
+        let xmin = wants_feedback.then(|| timeline.feedback(Lsn(request.wait_for.get())));
         encode_frame(
             &mut frame,
             if wants_feedback { Kind::Feedback } else { Kind::IngestStatusReply },

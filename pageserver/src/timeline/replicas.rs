@@ -4,6 +4,7 @@
 use super::{Timeline, TimelineError};
 use ironpage_io::time::{Instant, now, sleep};
 use ironpage_layout::Lsn;
+use ironpage_layout::wire::pages::Feedback;
 use ironpage_storage_api::{Replica, ReplicaReport};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,11 +60,11 @@ impl Timeline {
         self.replicas().into_iter().filter_map(|replica| replica.xmin).min()
     }
 
-    /// Answers a primary whose WAL is committed up to `commit_lsn`.
-    pub fn xmin_for_primary(&self, commit_lsn: Lsn) -> Option<u64> {
+    /// Returns [`Feedback::xmin`] for a primary whose WAL is committed up to `commit_lsn`.
+    pub fn feedback(&self, commit_lsn: Lsn) -> u64 {
         let number = self.replicas.borrow().last_poll.map_or(0, |poll| poll.number + 1);
         self.replicas.borrow_mut().last_poll = Some(Poll { number, time: now(), commit_lsn });
-        self.oldest_xmin()
+        self.oldest_xmin().unwrap_or(if self.replicas().is_empty() { Feedback::NO_REPLICA } else { Feedback::NO_XMIN })
     }
 
     /// If the report has an older xmin than all others, this waits until a running primary heeds it, and until the WAL that the
@@ -122,22 +123,24 @@ mod tests {
             for (name, xmin) in [("a", Some(900)), ("b", Some(800)), ("c", None)] {
                 timeline.renew_replica(name, report(xmin)).await.unwrap();
             }
-            assert_eq!((timeline.needed_by_replicas(), timeline.xmin_for_primary(head)), (head, Some(800)));
+            assert_eq!((timeline.needed_by_replicas(), timeline.feedback(head)), (head, 800));
             timeline.end_replica("b");
-            assert_eq!(timeline.xmin_for_primary(head), Some(900));
+            assert_eq!(timeline.feedback(head), 900);
+            timeline.end_replica("a");
+            assert_eq!(timeline.feedback(head), Feedback::NO_XMIN);
 
             // An older xmin waits for two polls of the primary.
             let (primary, began) = (timeline.clone(), now());
             drop(ironpage_io::spawn(async move {
                 for _ in 0..3 {
                     sleep(Duration::from_millis(100)).await;
-                    assert_eq!(primary.xmin_for_primary(head), Some(700));
+                    assert_eq!(primary.feedback(head), 700);
                 }
             }));
             timeline.renew_replica("b", report(Some(700))).await.unwrap();
             assert!((200..300).contains(&began.elapsed().as_millis()));
             sleep(LEASE).await;
-            assert_eq!((timeline.needed_by_replicas(), timeline.xmin_for_primary(head)), (Lsn::MAX, None));
+            assert_eq!((timeline.needed_by_replicas(), timeline.feedback(head)), (Lsn::MAX, Feedback::NO_REPLICA));
         });
     }
 }

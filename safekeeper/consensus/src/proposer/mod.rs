@@ -43,7 +43,7 @@ pub struct Config {
     pub window_bytes: u64,
     /// Longest time without a message to a safekeeper.
     pub heartbeat_ms: u64,
-    /// A new commit_lsn travels with the next WAL, or alone after this time.
+    /// A new commit_lsn travels with the next WAL, or alone after this time. See also [`Proposer::set_has_replicas`].
     pub commit_delay_ms: u64,
     /// If a safekeeper leaves a message unanswered for this long, the connection is replaced.
     pub reply_timeout_ms: u64,
@@ -150,6 +150,7 @@ pub struct Proposer {
     commit_lsn: Lsn,
     lease: Lease,
     wait_ms: u64,
+    has_replicas: bool,
 }
 
 impl Proposer {
@@ -158,8 +159,8 @@ impl Proposer {
         let members = (0..config.members).map(|index| Member::new(config.addresses.get(index).copied().flatten())).collect();
         let (membership, addresses) = (Membership::default(), Addresses::new());
         let (wal_end, kept, commit_lsn) = (Lsn::INVALID, Lsn::INVALID, Lsn::INVALID);
-        let (lease, wait_ms) = (Lease::UntilMs(0), 0);
-        Proposer { config, state: State::Gathering, members, membership, addresses, wal_end, kept, commit_lsn, lease, wait_ms }
+        let (state, lease, wait_ms, has_replicas) = (State::Gathering, Lease::UntilMs(0), 0, false);
+        Proposer { config, state, members, membership, addresses, wal_end, kept, commit_lsn, lease, wait_ms, has_replicas }
     }
 
     /// Continues a term that was won before. The caller must be the only one to continue it. `history` ends with that term.
@@ -395,11 +396,21 @@ impl Proposer {
         self.pump(now_ms, out);
     }
 
+    /// Replicas get WAL only once the safekeepers know that it is committed. So while there are any, a new commit_lsn does not
+    /// wait for the next WAL. That costs up to one more message for each commit.
+    pub fn set_has_replicas(&mut self, has_replicas: bool) {
+        self.has_replicas = has_replicas;
+    }
+
+    fn commit_delay_ms(&self) -> u64 {
+        if self.has_replicas { 0 } else { self.config.commit_delay_ms }
+    }
+
     /// When [`Proposer::tick`] has to run next if nothing else happens.
     pub fn deadline_ms(&self) -> u64 {
         let deadline = |member: &Member| {
             let pending = member.sent_commit < self.commit_lsn;
-            let wait = if pending { self.config.commit_delay_ms } else { self.config.heartbeat_ms };
+            let wait = if pending { self.commit_delay_ms() } else { self.config.heartbeat_ms };
             member.sent_at + wait
         };
         let accepted = self.members.iter().filter(|member| member.stage == Stage::Accepted).map(deadline);
@@ -412,7 +423,7 @@ impl Proposer {
         let State::Leading { term, start, .. } = self.state else {
             return;
         };
-        let (config, wal_end, kept) = (&self.config, self.wal_end, self.kept);
+        let (config, wal_end, kept, commit_delay_ms) = (&self.config, self.wal_end, self.kept, self.commit_delay_ms());
         // All WAL before `kept` is committed, even if a restarted worker has not yet heard that from a quorum.
         let commit = self.commit_lsn.max(kept);
         for (index, member) in self.members.iter_mut().enumerate() {
@@ -435,7 +446,7 @@ impl Proposer {
                 append(member, length);
             }
             let silent = now_ms.saturating_sub(member.sent_at);
-            let commit_is_news = member.sent_commit < commit && silent >= config.commit_delay_ms;
+            let commit_is_news = member.sent_commit < commit && silent >= commit_delay_ms;
             if commit_is_news || silent >= config.heartbeat_ms {
                 append(member, 0);
             }

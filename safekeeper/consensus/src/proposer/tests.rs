@@ -96,6 +96,20 @@ fn a_refused_vote_loses_and_a_higher_term_fences() {
 }
 
 #[test]
+fn news_of_a_commit_waits_for_more_wal_unless_there_are_replicas() {
+    for (has_replicas, expected) in [(false, vec![]), (true, vec![(72, 0)])] {
+        let (mut it, mut out) = (leader(2), Vec::new());
+        it.set_has_replicas(has_replicas);
+        it.wal_available(Lsn(72), 10, &mut out);
+        out.clear();
+        (0..2).for_each(|member| it.append_reply(member, Term(3), &reply(72, 72), 10, &mut out).unwrap());
+        it.tick(10, &mut out);
+        assert_eq!((it.commit_lsn(), appends(&out, 0)), (Lsn(72), expected));
+        assert!(it.deadline_ms() > 10);
+    }
+}
+
+#[test]
 fn whole_records_in_a_quorum_are_committed_and_stay_so() {
     let (mut it, mut out) = (leader(2), Vec::new());
     assert_eq!((it.commit_lsn(), it.everywhere()), (Lsn(64), Lsn(64)));
