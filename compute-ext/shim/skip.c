@@ -29,7 +29,7 @@
 /* For each slot, the end of the last skipped record. */
 static pg_atomic_uint64 *skipped_until;
 
-/* What the redo of a record does besides changing its pages. */
+/* The effects of a record's redo, other than changes of its pages. */
 typedef struct Effects
 {
 	TransactionId conflict;		/* snapshots that may see this transaction as running must end; or invalid */

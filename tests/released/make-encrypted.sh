@@ -4,17 +4,8 @@
 #     tests/released/make-encrypted.sh target/release/ironpage tests/released/encrypted-VERSION [COMMIT]
 #
 # It writes OUT.tar.zst, and OUT.commit with the source's commit. tests/tests/system/released/encrypted.rs reads the archive.
-set -euo pipefail
-[ $# = 2 ] || [ $# = 3 ] || { echo "make-encrypted.sh IRONPAGE OUT [COMMIT]" >&2; exit 2; }
-program=$(readlink -f "$1") out=$(readlink -f "$2")
-cd "$(dirname "$0")/../.."
-. packaging/versions.sh
-unset PG_CONFIG
-scratch=$(mktemp -d /var/tmp/ironpage-release.XXXXXX)
-chmod 755 "$scratch"
-ironpage() { "$program" --dir "$scratch/cluster" "$@"; }
+. "$(dirname "$0")/recording.sh"
 settle() { until ironpage encryption status --check >/dev/null; do sleep 1; done; }
-trap 'ironpage destroy >/dev/null 2>&1 || true; rm -rf "$scratch"' EXIT
 
 ironpage encryption create-key "$scratch/key" --save-to - >/dev/null
 ironpage up --port-base 26000 --detach --postgres "${majors[0]}" --encryption-key "$scratch/key" >/dev/null

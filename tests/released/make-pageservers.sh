@@ -4,16 +4,7 @@
 #     tests/released/make-pageservers.sh target/release/ironpage tests/released/pageservers-VERSION [COMMIT]
 #
 # It writes OUT.tar.zst, and OUT.commit with the source's commit. tests/tests/system/released/pageservers.rs reads the archive.
-set -euo pipefail
-[ $# = 2 ] || [ $# = 3 ] || { echo "make-pageservers.sh IRONPAGE OUT [COMMIT]" >&2; exit 2; }
-program=$(readlink -f "$1") out=$(readlink -f "$2")
-cd "$(dirname "$0")/../.."
-. packaging/versions.sh
-unset PG_CONFIG
-scratch=$(mktemp -d /var/tmp/ironpage-release.XXXXXX)
-chmod 755 "$scratch"
-ironpage() { "$program" --dir "$scratch/cluster" "$@"; }
-trap 'ironpage destroy >/dev/null 2>&1 || true; rm -rf "$scratch"' EXIT
+. "$(dirname "$0")/recording.sh"
 
 ironpage up --port-base 26000 --detach --postgres "${majors[0]}" >/dev/null
 ironpage tenant set main --history 3650d

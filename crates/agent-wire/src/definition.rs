@@ -141,7 +141,7 @@ pub struct PointInTime {
     pub lsn: Lsn,
 }
 
-/// What an endpoint shows that does not write.
+/// The state of its branch that a read-only endpoint shows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum View {

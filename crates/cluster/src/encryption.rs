@@ -30,7 +30,7 @@ pub enum Saving<'a> {
     Output(&'a dyn Fn(&str) -> Result<()>),
 }
 
-/// What `encryption status --json` prints.
+/// The output of `encryption status --json`.
 #[derive(Serialize)]
 pub struct Status {
     /// `None` without encryption, and if the pageservers have a systemd credential.
@@ -39,9 +39,9 @@ pub struct Status {
     pub wrapping_key: Option<String>,
     pub old_keys: Vec<String>,
     pub tenants: Vec<Tenant>,
-    /// What is still to happen, in whole sentences. Empty once all objects are encrypted, and need only `wrapping_key`.
+    /// The remaining work, in whole sentences. Empty once all objects are encrypted, and need only `wrapping_key`.
     pub pending: Vec<String>,
-    /// What keeps the pageservers from their work in the bucket.
+    /// The problems that stop the pageservers' work in the bucket.
     pub problems: Vec<String>,
 }
 

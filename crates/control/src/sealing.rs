@@ -21,7 +21,7 @@ const PREFIX: &str = "sealed-1:";
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Sealed(pub String);
 
-/// What a secret belongs to.
+/// The owner of a secret.
 #[derive(Clone, Copy)]
 pub enum Purpose<'a> {
     /// Rows are copied between the branches and roles of a project, also while their key is missing. The verifier goes with them.

@@ -15,7 +15,7 @@ use crate::postgres;
 use crate::programs::Programs;
 use crate::settings;
 use crate::specification::Specification;
-use crate::ticket::{Mode, Subscriptions, Ticket};
+use crate::ticket::{Mode, Ticket};
 use crate::wal::FirstSegment;
 use ironpage_layout::postgres::control::ControlFile;
 use ironpage_layout::{Lsn, Major, Term};
@@ -57,19 +57,8 @@ pub fn prepare(
         ("wal_retrieve_retry_interval", i32::MAX.to_string()),
         ("max_prepared_transactions", prepared_max.max(PREPARED_MIN).to_string()),
     ]);
-    let ticket = Ticket {
-        mode: Mode::ReadOnly,
-        start_lsn: lsn,
-        tenant: place.tenant,
-        timeline: place.branch.id,
-        system_id,
-        // Subscriptions do not work in a standby.
-        subscriptions: Subscriptions::Own,
-        copy: None,
-        followed: place.is_as_followed(&specification.api(), &data_dir.path)?,
-        replica_xmin: None,
-    };
-    ticket.write(&data_dir.path, &data_dir.owner)?;
+    let followed = place.is_as_followed(&specification.api(), &data_dir.path)?;
+    Ticket::of_standby(Mode::ReadOnly, lsn, place, followed).write(&data_dir.path, &data_dir.owner)?;
     data_dir.hand_over()?;
     Ok(Prepared { settings })
 }

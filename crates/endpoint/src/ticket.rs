@@ -2,6 +2,7 @@
 //! when the postmaster starts, so that no directory starts twice.
 
 use crate::error::{AtPath, Result};
+use crate::place::Place;
 use crate::user::Owner;
 use ironpage_layout::wire::append::TermHistory;
 use ironpage_layout::{Lsn, TenantId, Term, TimelineId};
@@ -58,6 +59,13 @@ pub fn marker_text(timeline: TimelineId, copy: Option<u32>) -> String {
 }
 
 impl Ticket {
+    /// For an endpoint that does not write. Subscriptions do not work in a standby.
+    pub fn of_standby(mode: Mode, start_lsn: Lsn, place: &Place, followed: bool) -> Ticket {
+        let (tenant, timeline, system_id) = (place.tenant, place.branch.id, place.branch.system_id);
+        let subscriptions = Subscriptions::Own;
+        Ticket { mode, start_lsn, tenant, timeline, system_id, subscriptions, copy: None, followed, replica_xmin: None }
+    }
+
     fn text(&self) -> String {
         let mode = match &self.mode {
             Mode::Primary { term, history, voters, needs_lease } => {

@@ -72,7 +72,7 @@ pub fn parse(path: &[u8]) -> Option<(Owner, Entry<'_>)> {
     Some((owner, entry))
 }
 
-/// What the pageserver needs to know of a slot.
+/// The fields of a slot that the pageserver uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Position {
     /// Postgres has invalidated the slot, so it needs no WAL any more.

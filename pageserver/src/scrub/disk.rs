@@ -8,7 +8,7 @@ use std::path::Path;
 
 const READ_BYTES: u64 = 1 << 20;
 
-/// What is wrong with a file, as the end of the sentence "It is ...". `None` if it is intact.
+/// Describes the damage of a file, as the end of the sentence "It is ...". `None` if it is intact.
 pub type Fault = Option<String>;
 
 /// Passes the file to `take`, piece by piece.

@@ -93,7 +93,7 @@ fn save(dir: &Path, key: &SecretKey) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// What is wrong with the keys of the pageserver host, each with the way out.
+/// Returns the problems of the pageserver host's keys, each with its remedy.
 pub fn faults(machine: &Machine) -> Vec<(String, &'static str)> {
     let dir = dir(machine);
     let (saved, damaged) = survey(&dir);

@@ -30,7 +30,7 @@ pub(super) struct Chunks {
     pub is_whole: bool,
 }
 
-/// What becomes of a chunk that is not authentic. Either way, the reader's own checks find the damage.
+/// Says how to treat a chunk that is not authentic. Either way, the reader's own checks find the damage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum OnDamage {
     /// The plaintext ends before it.

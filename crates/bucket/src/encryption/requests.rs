@@ -43,7 +43,7 @@ pub(super) fn marks_deletion(key: &str, bytes: &[u8]) -> bool {
         && Inventory::decode(bytes).is_ok_and(|inventory| inventory.records.is_empty())
 }
 
-/// What its encryption says about an object.
+/// The result of checking an object's encryption.
 pub enum Authentic {
     Decrypted(Bytes),
     /// Nothing vouches for these bytes.

@@ -1,4 +1,4 @@
-//! What a tenant's owner does for its keyrings: it confirms, repairs, rotates and deletes them.
+//! A tenant's owner confirms, repairs, rotates and deletes its keyrings.
 
 use super::keyring::KeyringCopy;
 use super::{Occasion, Tenant};

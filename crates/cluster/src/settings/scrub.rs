@@ -4,7 +4,7 @@ use crate::daemon_kind::Kind;
 use ironpage_endpoint::process::Process;
 use serde::{Deserialize, Serialize};
 
-/// What the user has chosen. `None` leaves a setting to the daemons.
+/// The user's settings for the scrub. `None` leaves a setting to the daemons.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Schedule {
     pub days: Option<u16>,

@@ -220,7 +220,7 @@ impl Row {
 }
 
 impl Used {
-    /// What is deleted counts for no quota, although it is stored until its purge.
+    /// Deleted projects and branches count for no quota, although they are stored until their purge.
     async fn of(db: &Session, owner_id: &str) -> Result<Used> {
         let query = "WITH scope AS (SELECT id FROM usage_branches WHERE organisation_id = $1 OR project_id = $1), \
                 owned AS (SELECT id FROM projects WHERE (organisation_id = $1 AND deleted_at IS NULL) OR id = $1), \

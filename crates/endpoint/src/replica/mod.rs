@@ -16,7 +16,7 @@ use crate::paths::DataDir;
 use crate::place::Place;
 use crate::programs::Programs;
 use crate::specification::{Source, Specification};
-use crate::ticket::{Mode, Subscriptions, Ticket};
+use crate::ticket::{Mode, Ticket};
 use crate::wal::FirstSegment;
 use crate::{control, library, readonly, settings};
 use ironpage_layout::Lsn;
@@ -27,7 +27,7 @@ pub use progress::{Lag, Progress};
 use sender::Sender;
 use std::sync::Arc;
 
-/// What runs beside a replica's Postgres. It ends when this is dropped.
+/// The threads that give a replica's Postgres its WAL and renew its lease. They end when this is dropped.
 pub struct Feed {
     pub start_lsn: Lsn,
     /// Why Postgres will not accept connections at once.
@@ -45,7 +45,7 @@ impl Feed {
     }
 }
 
-/// What a start needs.
+/// The arguments of [`prepare`].
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
     pub source: &'a Source,
@@ -103,19 +103,8 @@ pub fn prepare(request: Request<'_>, data_dir: &DataDir) -> Result<(Feed, Vec<(&
     control::replace(data_dir, &standby::control(&wal, &stored, if has_feedback { head.max(lsn) } else { lsn }))?;
     let wal_source = source::WalSource::new(specification, place, &progress);
     let sender = Sender::start(data_dir, place.identity(), seam, wal_source, &progress)?;
-    let ticket = Ticket {
-        mode: Mode::Replica,
-        start_lsn: lsn,
-        tenant: place.tenant,
-        timeline: place.branch.id,
-        system_id,
-        subscriptions: Subscriptions::Own,
-        copy: None,
-        // The branch's first primary advances the sequences, and its WAL says so.
-        followed: false,
-        replica_xmin: None,
-    };
-    ticket.write(&data_dir.path, &data_dir.owner)?;
+    // The first primary of a branch of a followed server advances the sequences, and its WAL says so.
+    Ticket::of_standby(Mode::Replica, lsn, place, false).write(&data_dir.path, &data_dir.owner)?;
     data_dir.hand_over()?;
     Ok((Feed { start_lsn: lsn, wait_reason, progress, lease, _sender: sender }, settings))
 }

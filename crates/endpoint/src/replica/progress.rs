@@ -1,4 +1,4 @@
-//! What a replica's threads know about it and its branch.
+//! Tracks how much of its branch's WAL a replica has got and applied. Its threads share this.
 
 use ironpage_layout::Lsn;
 use ironpage_storage_api::ReplicaReport;

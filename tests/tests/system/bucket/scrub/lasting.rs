@@ -1,4 +1,4 @@
-//! What the cluster does while damage cannot be repaired yet.
+//! Damage that cannot be repaired yet.
 
 use super::*;
 use crate::bad_input::wait_logged;
