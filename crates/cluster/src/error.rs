@@ -45,7 +45,7 @@ pub enum Error {
     #[error("there is no endpoint '{name}'{known}")]
     NoEndpoint { name: String, known: String },
     #[error(
-        "endpoint '{name}' is on {branch}, not {wanted}, and an endpoint stays on its branch: choose another name, or stop it and run `ironpage endpoint move`"
+        "endpoint '{name}' is on {branch}, not {wanted}, and an endpoint stays on its branch: choose another name, or stop it and run `ironpage endpoint move`, which is only for read-write endpoints"
     )]
     OtherBranch { name: String, branch: String, wanted: String },
     #[error("endpoint '{endpoint}' runs on {on}: `ironpage endpoint stop {endpoint}` first")]

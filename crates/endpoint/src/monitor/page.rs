@@ -22,7 +22,10 @@ const CONNECTED: Metric = Metric("endpoint_safekeeper_connected", "1 while the e
 const LAG_BYTES: Metric = Metric("endpoint_safekeeper_lag_bytes", "Flushed WAL that the safekeeper lacks.");
 const LAG_SECONDS: Metric = Metric("endpoint_safekeeper_lag_seconds", "Age of the oldest WAL that the safekeeper lacks.");
 const REPLICA_BYTES: Metric = Metric("endpoint_replica_lag_bytes", "Committed WAL that the replica has not applied.");
-const REPLICA_SECONDS: Metric = Metric("endpoint_replica_lag_seconds", "Age of the oldest WAL that the replica has not applied.");
+const REPLICA_SECONDS: Metric = Metric(
+    "endpoint_replica_lag_seconds",
+    "Age of the oldest WAL that the replica has not applied, or of its last news from the storage.",
+);
 
 /// The names in a report, and the metrics that show them. A name that ends with `_ms` is shown in seconds.
 const VALUES: &[(&str, Metric)] = &[

@@ -12,6 +12,10 @@ const MARK_EVERY: Duration = Duration::from_millis(10);
 const MARKS_MAX: usize = 100_000;
 /// While Postgres cannot store or read the next record, its WAL receiver ends at once, or never connects.
 const UNCONNECTED_MAX: Duration = Duration::from_secs(5);
+/// The storage says every second where the branch's WAL ends. After this silence, the replica must assume that it lags.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// `status` reports a longer lag, but only while the pageserver has the replica's lease, which lasts half of this time.
+const UNREPORTED_LAG_MAX: Duration = Duration::from_secs(60);
 
 pub struct Progress(Mutex<Known>);
 
@@ -24,12 +28,15 @@ struct Known {
     unconnected_since: Option<Instant>,
     /// Ends of committed WAL that is not applied yet, and since when each is known.
     marks: VecDeque<(Lsn, Instant)>,
+    /// When a safekeeper or the pageserver last said where the committed WAL ends, and when the lease was last renewed.
+    heard_at: Instant,
+    reported_at: Instant,
     /// The pageserver's last record, and the branch's safekeepers, as of the lease's last renewal.
     ingested: Lsn,
     safekeepers: Vec<Peer>,
 }
 
-/// Committed WAL that is not applied yet, and for how long its oldest part is known.
+/// Committed WAL that is not applied yet, and for how long its oldest part is known, or the storage has been silent.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Lag {
     pub bytes: u64,
@@ -45,6 +52,8 @@ impl Progress {
             xmin,
             unconnected_since: None,
             marks,
+            heard_at: Instant::now(),
+            reported_at: Instant::now(),
             ingested: start,
             safekeepers,
         }))
@@ -56,6 +65,7 @@ impl Progress {
 
     pub(super) fn note_committed(&self, lsn: Lsn) {
         let known = &mut *self.known();
+        known.heard_at = Instant::now();
         let is_full = known.marks.len() == MARKS_MAX;
         match known.marks.back_mut() {
             Some((last, since)) if lsn <= *last || since.elapsed() < MARK_EVERY || is_full => *last = lsn.max(*last),
@@ -92,6 +102,11 @@ impl Progress {
         known.unconnected_since.is_some_and(|since| since.elapsed() > UNCONNECTED_MAX) && known.ingested > known.applied
     }
 
+    /// Whether its clients may get an old state, while no operator can see that.
+    pub(super) fn is_stale_unseen(&self) -> bool {
+        self.lag().time > UNREPORTED_LAG_MAX && self.known().reported_at.elapsed() > UNREPORTED_LAG_MAX / 2
+    }
+
     pub(super) fn note_xmin(&self, xmin: Option<u64>) {
         self.known().xmin = xmin;
     }
@@ -99,7 +114,7 @@ impl Progress {
     pub(super) fn note_branch(&self, ingested: Lsn, safekeepers: Vec<Peer>) {
         self.note_committed(ingested);
         let mut known = self.known();
-        (known.ingested, known.safekeepers) = (ingested, safekeepers);
+        (known.ingested, known.safekeepers, known.reported_at) = (ingested, safekeepers, Instant::now());
     }
 
     pub(super) fn ingested(&self) -> Lsn {
@@ -122,7 +137,9 @@ impl Progress {
     pub fn lag(&self) -> Lag {
         let known = self.known();
         let ends = known.marks.front().zip(known.marks.back());
-        ends.map(|((_, since), (last, _))| Lag { bytes: last.since(known.applied), time: since.elapsed() }).unwrap_or_default()
+        let lag = ends.map(|((_, since), (last, _))| Lag { bytes: last.since(known.applied), time: since.elapsed() });
+        let (lag, silence) = (lag.unwrap_or_default(), known.heard_at.elapsed());
+        if silence > SILENCE_MAX { Lag { time: lag.time.max(silence), ..lag } } else { lag }
     }
 
     pub(super) fn report(&self) -> ReplicaReport {

@@ -51,6 +51,23 @@ fn a_replica_that_is_a_minute_behind_is_a_problem() {
 }
 
 #[test]
+fn a_replica_that_hears_nothing_from_the_storage_for_a_minute_stops_answering() {
+    let cluster = Cluster::up("replica-deaf");
+    cluster.sql("create table t as select 1 id");
+    start(&cluster);
+    assert_eq!(cluster.sql_on("r", "table t"), "1");
+    let daemons = [cluster.nth("pageserver", 0)].into_iter().chain((0..3).map(|number| cluster.nth("safekeeper", number)));
+    let pids = Vec::from_iter(daemons.map(|daemon| daemon.pid.unwrap()));
+    let file = cluster.process("postgres", "r").log;
+    pids.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
+    let has_stopped = || std::fs::read_to_string(&file).unwrap().contains("was stopped: it may be over a minute behind");
+    wait_until("the replica stops", 2 * MINUTE, has_stopped);
+    pids.iter().for_each(|pid| signal(*pid, libc::SIGCONT));
+    cluster.sql("insert into t values (2)");
+    assert_eq!(same(&cluster, "select sum(id) from t"), "3");
+}
+
+#[test]
 fn a_replica_stays_one_and_stays_with_its_branch() {
     let cluster = Cluster::up("replica-verbs");
     cluster.sql("create table t as select 1 id");
