@@ -13,6 +13,10 @@ pub struct DeletedProject {
     pub organisation_id: String,
     /// The name of that organisation.
     pub organisation: String,
+    /// Null in the answer of an earlier release.
+    #[serde(default)]
+    #[schema(format = DateTime)]
+    pub created_at: Option<String>,
     #[schema(format = DateTime)]
     pub deleted_at: String,
     /// When it is deleted for good.

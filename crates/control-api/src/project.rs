@@ -104,6 +104,9 @@ pub struct ProjectChange {
     /// Existing endpoints keep their settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint_defaults: Option<SettingsChange>,
+    /// Changes all existing endpoints, including those of deleted branches that can come back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub all_endpoints: Option<SettingsChange>,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]

@@ -51,6 +51,13 @@ pub struct ConnectionChoice {
     pub all_proxies: Option<bool>,
 }
 
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct SchemaChoice {
+    /// Default: the project's first database.
+    pub database: Option<String>,
+}
+
 /// Exactly one of the two.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

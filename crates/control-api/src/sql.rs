@@ -56,6 +56,13 @@ pub struct SqlError {
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Schema {
+    /// The output of `pg_dump --schema-only`, without subscriptions, the options of user mappings, and lines that differ between
+    /// two dumps of one schema.
+    pub sql: String,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct EndpointMetrics {
     /// Null unless the endpoint runs.
     pub postgres: Option<PostgresMetrics>,

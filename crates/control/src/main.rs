@@ -2,8 +2,8 @@
 //!
 //! A request ([`http`]) only writes rows ([`store`]): the objects, and an [`operation`] that lists the steps to take. Workers
 //! take these steps at the pageserver ([`storage`]), at the agent ([`definitions`]) and in endpoints ([`sql`]). Every step can
-//! be repeated, so the process may be killed at any time. [`accounts`] knows who is calling, and the [`console`] is a
-//! client of the API like any other.
+//! be repeated, so the process may be killed at any time. [`accounts`] knows who is calling, and the [`console`] and [`neon`] are
+//! clients of the API like any other.
 
 // This program is no storage daemon, and the simulator never runs it.
 #![allow(clippy::disallowed_methods)]
@@ -12,10 +12,12 @@ mod accounts;
 mod app;
 mod backups;
 mod check;
+mod client;
 mod console;
 mod deadlines;
 mod definitions;
 mod deleted;
+mod dump;
 mod error;
 mod fault;
 mod forwarding;
@@ -24,10 +26,12 @@ mod imports;
 mod listener;
 mod maintenance;
 mod names;
+mod neon;
 mod operation;
 mod passwords;
 mod plain_text;
 mod postgres_settings;
+mod schemas;
 mod script;
 mod sealing;
 mod settings;
@@ -95,7 +99,8 @@ fn run(dir: PathBuf) -> anyhow::Result<()> {
     let served = runtime.block_on(async {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         let listener = tokio::net::TcpListener::from_std(listener)?;
-        let router = console::router(http::router(app.clone()));
+        let api = http::router(app.clone());
+        let router = console::router(api.clone()).nest_service(neon::PREFIX, neon::router(api, app.settings.clone()));
         log::write(Level::Info, &format!("the control plane listens at {}", app.settings.listen));
         notice::send(Notice::Ready, "listening");
         tokio::select! {

@@ -24,6 +24,7 @@ pub mod confine;
 mod control;
 mod creation;
 pub mod detour;
+pub mod dump;
 pub mod error;
 pub mod escape;
 mod failure;

@@ -22,6 +22,12 @@ pub fn find(server_name: Option<&str>, domain: &str, startup: &mut Startup) -> R
     startup.set("options", others);
     names.extend(server_name.and_then(|host| name_in_host(host, domain)));
     let rejected = |text: String| Failure::new(state::REJECTED, text);
+    // neonctl adds these to the connection string of BRANCH@POINT.
+    if words(startup.get("options").unwrap_or_default())
+        .any(|word| word.starts_with(b"neon_lsn:") || word.starts_with(b"neon_timestamp:"))
+    {
+        return Err(rejected("the options neon_lsn and neon_timestamp are not supported; create a branch at that point".into()));
+    }
     let Some(name) = names.first() else {
         let fix = "use the endpoint's own host name, or add options=endpoint%3DID to the connection string";
         return Err(rejected(format!("the connection names no endpoint; {fix}")));

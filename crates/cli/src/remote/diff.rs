@@ -10,10 +10,11 @@ use crate::error::{Error, Result, unless};
 use crate::output::text::quoted;
 use crate::output::{Format, branch};
 use crate::postgres_client;
-use ironpage_cluster::branch::diff::{EXTENSION_VERSIONS, SYSTEM_DATABASES, TIME_ZONE, comparable, compare};
+use ironpage_cluster::branch::diff::{EXTENSION_VERSIONS, SYSTEM_DATABASES, compare};
 use ironpage_control_api::{
     Branch, BranchCreated, Code, Database, EndpointCreated, EndpointKind, NewBranch, NewEndpoint, Origin, Role,
 };
+use ironpage_endpoint::dump::{TIME_ZONE, comparable};
 use ironpage_endpoint::escape::printable;
 use ironpage_endpoint::sys::Signals;
 use ironpage_endpoint::{Error as EndpointError, interrupts, progress};

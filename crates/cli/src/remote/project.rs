@@ -122,6 +122,7 @@ fn set(scope: &Scope<'_>, request: &Set) -> Result<()> {
         history_seconds: request.history,
         default_branch: request.default_branch.clone(),
         endpoint_defaults: request.settings.change(),
+        all_endpoints: None,
     };
     let ProjectChanged { project, .. } = scope.client().patch(&path(&scope.project), &change)?;
     output::answer(Format::of(request.json), &as_json(&project), || {

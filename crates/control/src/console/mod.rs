@@ -1,9 +1,8 @@
 //! The web console. Its pages are made on the server from `crates/control/templates`, and work without their script.
 //!
-//! It reaches everything through the HTTP API (`api`), with the session in the visitor's cookie. So it cannot skip a check of
+//! It reaches everything through the HTTP API ([`client`]), with the session in the visitor's cookie. So it cannot skip a check of
 //! rights, a limit or the audit log. A page and its forms share one address and one handler; the field `do` says which form was sent.
 
-mod api;
 mod assets;
 mod chart;
 mod cookie;
@@ -14,6 +13,7 @@ mod text;
 mod visit;
 
 use crate::accounts::preferences::REDIRECT_PATH;
+use crate::client;
 use crate::error::{Error, quoted};
 use axum::Router;
 use axum::extract::{Request, State};
@@ -76,7 +76,7 @@ fn with_forms<H: Handler<T, Router>, T: 'static>(handler: H) -> MethodRouter<Rou
 async fn around(State(api): State<Router>, request: Request, next: Next) -> Response {
     // A program that has forgotten `/v1` gets the API's advice instead of a page.
     if request.headers().get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer ")) {
-        return api::pass_on(api, request).await;
+        return client::pass_on(api, request).await;
     }
     protected(next.run(request).await)
 }
@@ -87,7 +87,7 @@ async fn elsewhere(State(api): State<Router>, request: Request) -> Response {
         path if is_browser && !path.starts_with("/v1/") && path != "/metrics" => {
             protected(frame::Refusal::from(Error::not_found(format!("there is no page {}", quoted(path)))).into_response())
         }
-        _ => api::pass_on(api, request).await,
+        _ => client::pass_on(api, request).await,
     }
 }
 

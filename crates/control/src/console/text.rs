@@ -1,7 +1,7 @@
 //! Numbers, times and messages, as pages show them.
 
+pub use crate::client::escaped;
 use askama::Template;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::borrow::Borrow;
 
 /// The API's advice names its fields, and a page has other controls.
@@ -17,12 +17,6 @@ const ADVICE: [(&str, &str); 10] = [
     ("with `ironpage role reset-password`", "under Roles and databases"),
     ("Give it as `password`", "Enter it under Role and database"),
 ];
-
-/// A name as part of an address.
-pub fn escaped(name: &str) -> String {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
-    utf8_percent_encode(name, RESERVED).to_string()
-}
 
 /// A message of the API, with a capital and a full stop.
 pub fn sentence(message: &str) -> String {

@@ -1,9 +1,9 @@
 //! A browser's request: its cookies, its parameters, and the form that it sends.
 
-use super::api::Api;
 use super::cookie::Cookie;
 use super::frame::{Frame, Notice, Refusal};
 use super::text::escaped;
+use crate::client::Api;
 use crate::error::{Error, Result, quoted};
 use axum::Router;
 use axum::extract::{FromRequest, FromRequestParts, Path, Request};

@@ -50,7 +50,7 @@ pub fn need(action: &str) -> Option<Need> {
         "update_branch" | "delete_branch" | "reset_branch" | "restore_branch" | "get_connection" | "run_sql" => Need::Branch,
         "create_endpoint" | "update_endpoint" | "delete_endpoint" | "start_endpoint" | "stop_endpoint" => Need::Branch,
         "create_role" | "update_role" | "delete_role" | "create_database" | "update_database" | "delete_database" => Need::Branch,
-        "get_postgres_settings" | "update_postgres_settings" => Need::Branch,
+        "get_postgres_settings" | "update_postgres_settings" | "get_schema" => Need::Branch,
 
         "update_project" | "delete_project" | "update_member" | "list_audit" => Need::Role(Admin),
         "undelete_project" | "purge_project" | "undelete_branch" | "purge_branch" => Need::Role(Admin),

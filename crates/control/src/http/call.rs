@@ -71,7 +71,7 @@ impl Input {
         let path = path.ok_or_else(|| Error::not_found("no object has such a name: names are UTF-8 without NUL"))?;
         let pairs = Query::try_from_uri(&parts.uri).map_err(|error| Error::bad_request(error.body_text()))?;
         let query = validation::query(described, pairs.0)?;
-        let body = validation::body(described, &read(body).await?)?;
+        let body = validation::body(described, &read_body(body).await?)?;
         let idempotency =
             parts.headers.get("idempotency-key").filter(|_| document::has_operation(route, parts.method.as_str())).map(|key| {
                 let key = key.to_str().ok().filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len()) && !key.contains([' ', '\t']));
@@ -110,7 +110,7 @@ impl Input {
     }
 }
 
-async fn read(body: axum::body::Body) -> Result<axum::body::Bytes> {
+pub async fn read_body(body: axum::body::Body) -> Result<axum::body::Bytes> {
     let too_large = || Error::new(Code::TooLarge, format!("the body is cut off, or has more than {BODY_BYTES_MAX} bytes"));
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(too_large());

@@ -21,8 +21,16 @@ const PROTECTION_MEMORY: &str = "interval '24 hours'";
     responses((status = 200, description = "A page of deleted projects.", body = DeletedProjects)))]
 pub async fn list_deleted_projects(call: Call) -> Result<Json<DeletedProjects>> {
     let (rows, next_cursor) = projects::page_of(&call, &format!("SELECT * FROM stored_projects WHERE {IS_KEPT}")).await?;
-    let shown = |rows::Project { id, name, organisation_id, organisation, deleted_at, purge_at, .. }| {
-        Some(DeletedProject { id, name, organisation_id, organisation, deleted_at: deleted_at?.0, purge_at: purge_at?.0 })
+    let shown = |rows::Project { id, name, organisation_id, organisation, created_at, deleted_at, purge_at, .. }| {
+        Some(DeletedProject {
+            id,
+            name,
+            organisation_id,
+            organisation,
+            created_at: Some(created_at.0),
+            deleted_at: deleted_at?.0,
+            purge_at: purge_at?.0,
+        })
     };
     Ok(Json(DeletedProjects { projects: rows.into_iter().filter_map(shown).collect(), next_cursor }))
 }

@@ -160,11 +160,16 @@ pub async fn get_endpoint(call: Call) -> Result<Json<Endpoint>> {
 pub async fn update_endpoint(call: Call) -> Changed<EndpointChanged> {
     let prepare = async {
         let (db, endpoint, plan) = lock(&call, OperationKind::UpdateEndpoint, Step::Redefine).await?;
-        let settings = serde_json::to_value(call.changed_settings(&endpoint.settings, Some(&call.body()?))?)?;
-        db.change("UPDATE endpoints SET settings = $2 WHERE id = $1", &[&endpoint.id, &settings]).await?;
+        change_settings(&call, &db, &endpoint, &call.body()?).await?;
         Ok((db, plan))
     };
     change(&call, prepare).await
+}
+
+/// Only changes the row. A step must send it to the agent.
+pub async fn change_settings(call: &Call, db: &Session, endpoint: &rows::Endpoint, change: &SettingsChange) -> Result<()> {
+    let settings = serde_json::to_value(call.changed_settings(&endpoint.settings, Some(change))?)?;
+    db.change("UPDATE endpoints SET settings = $2 WHERE id = $1", &[&endpoint.id, &settings]).await.map(drop)
 }
 
 /// Delete an endpoint

@@ -31,6 +31,7 @@ mod sql;
 mod usage;
 mod users;
 
+pub use call::read_body;
 pub use document::document;
 
 use crate::app::App;
@@ -116,6 +117,7 @@ fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(usage::set_prices))
         .routes(routes!(usage::get_statement))
         .routes(routes!(sql::run_sql))
+        .routes(routes!(sql::get_schema))
         .routes(routes!(sql::get_endpoint_metrics))
         .routes(routes!(sign_in::get_sign_in_ways))
         .routes(routes!(sign_in::sign_in))

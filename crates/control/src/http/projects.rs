@@ -169,7 +169,16 @@ pub async fn update_project(call: Call) -> Changed<ProjectChanged> {
         )
         .await?;
         let steps = change.history_seconds.map(|_| Step::SetHistory).into_iter().collect();
-        Ok((db, Plan::new(OperationKind::UpdateProject, &project.id, steps)))
+        let mut plan = Plan::new(OperationKind::UpdateProject, &project.id, steps);
+        if let Some(settings) = &change.all_endpoints {
+            let all = std::slice::from_ref(&project.id);
+            for endpoint in db.endpoints_below(&project.id, all).await? {
+                endpoints::change_settings(&call, &db, &endpoint, settings).await?;
+            }
+            plan.holds = all.to_vec();
+            plan.steps.push(Step::Open);
+        }
+        Ok((db, plan))
     };
     let (status, operation) = call.change(prepare).await?;
     let project = shown(&call, call.app.db().await?.project(&operation.project_id).await?);

@@ -1,12 +1,13 @@
 //! The routes that ask an endpoint's Postgres.
 
 use super::call::Call;
-use super::connection;
+use super::{connection, databases, roles};
 use crate::error::{Error, Result, quoted};
 use crate::script::{self, Login};
-use crate::{definitions, sql};
+use crate::{definitions, dump, sql, storage};
 use axum::Json;
 use ironpage_control_api::*;
+use ironpage_layout::Major;
 
 /// Run SQL on a branch
 ///
@@ -30,6 +31,22 @@ pub async fn run_sql(call: Call) -> Result<Json<ScriptResult>> {
     let endpoint = definitions::agent_id(&endpoint.id)?;
     let login = Login { endpoint, role: known.role, database: known.database, password, client: call.address };
     script::run(&call.app, &project.organisation_id, login, &sql).await.map(Json)
+}
+
+/// Get the schema of a database
+///
+/// Runs pg_dump in the read-write endpoint, which wakes for it. For an earlier state, create a branch there.
+#[utoipa::path(get, path = "/v1/projects/{project}/branches/{branch}/schema", tag = "branches", params(SchemaChoice),
+    responses((status = 200, description = "The schema.", body = Schema)))]
+pub async fn get_schema(call: Call) -> Result<Json<Schema>> {
+    let (SchemaChoice { database }, (branch, catalog)) = (call.query()?, roles::present(&call).await?);
+    branch.check_stays()?;
+    let database = databases::find(&catalog, &branch, database.as_ref().unwrap_or(&branch.first_database))?.name.clone();
+    let endpoint = call.app.db().await?.endpoint_by_id(branch.writer()?).await?;
+    crate::usage::quota::check_start(&endpoint)?;
+    let version = storage::branch(&call.app, &branch).await?.postgres_version;
+    let major = Major::supporting(version).map_err(|error| Error::internal(error.to_string()))?;
+    Ok(Json(Schema { sql: dump::schema(&call.app, &definitions::agent_id(&endpoint.id)?, major, database).await? }))
 }
 
 /// Get an endpoint's present metrics

@@ -119,6 +119,34 @@ fn neons_serverless_driver_works() {
     both(&platform.project("shop")).into_iter().for_each(|uri| check(platform, uri));
 }
 
+/// Runs a script with the key of a new organisation.
+fn with_neons_api(platform: &Platform, script: &str, name: &str) {
+    let (mut node, organisation) = (node(platform, ""), platform.organisation(name));
+    let key = platform.caller(&platform.key).key(&organisation, json!({ "name": "ci", "role": "admin" }));
+    node.env("NEON_API_HOST", format!("https://127.0.0.1:{}/api/v2", platform.api_port())).env("NEON_API_KEY", &key.token);
+    // neonctl would send its requests to a proxy that the environment names.
+    node.env("NO_PROXY", "*").env("no_proxy", "*");
+    run(node.env("PSQL", ironpage_tests::postgres::program("psql")).env("PGHOSTADDR", "127.0.0.1").arg(SOURCES.join(script)));
+}
+
+#[test]
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn neonctl_works_without_a_domain() {
+    with_neons_api(Platform::shared(), "with_neonctl.js", "neonctl");
+}
+
+#[test]
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn neonctl_works_with_a_domain() {
+    with_neons_api(&Platform::up("neonctl", &["--domain", "db.test"]), "with_neonctl.js", "neonctl");
+}
+
+#[test]
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn neons_api_client_gets_the_answers_of_its_specification() {
+    with_neons_api(Platform::shared(), "with_neon_api.js", "neon-api");
+}
+
 #[test]
 #[ignore = "installs clients from PyPI, npm and Debian"]
 fn prisma_migrates_and_leaves_no_lock_behind() {

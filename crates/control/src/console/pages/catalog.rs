@@ -1,7 +1,7 @@
 //! A branch's roles and databases.
 
 use super::places;
-use crate::console::api::Api;
+use crate::client::Api;
 use crate::console::frame::{Frame, Page};
 use crate::console::text;
 use crate::console::visit::{Done, Visit, unknown_form};

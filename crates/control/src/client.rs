@@ -1,4 +1,4 @@
-//! Calls the HTTP API within this process, in a visitor's name.
+//! Calls the HTTP API within this process, in the name of a visitor of the console or a client of Neon's API.
 
 use crate::error::{Error, Result};
 use crate::listener::Peer;
@@ -10,6 +10,7 @@ use axum::response::Response;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use ironpage_control_api::{Failure, Operation};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -33,10 +34,18 @@ impl Api {
         self.send(Method::GET, path, Value::Null).await
     }
 
-    /// All pages of a list whose items are in `field`.
+    /// The items in `field` of a list's first [`PAGES_MAX`] pages.
     pub async fn list<T: DeserializeOwned>(&self, path: &str, field: &str) -> Result<Vec<T>> {
+        self.pages(path, field, PAGES_MAX).await
+    }
+
+    pub async fn list_all<T: DeserializeOwned>(&self, path: &str, field: &str) -> Result<Vec<T>> {
+        self.pages(path, field, usize::MAX).await
+    }
+
+    async fn pages<T: DeserializeOwned>(&self, path: &str, field: &str, count: usize) -> Result<Vec<T>> {
         let (mut all, mut cursor) = (Vec::new(), String::new());
-        for _ in 0..PAGES_MAX {
+        for _ in 0..count {
             let mut page: Value = self.get(&format!("{path}{}limit=1000&cursor={cursor}", joint(path))).await?;
             all.extend(serde_json::from_value::<Vec<T>>(page[field].take())?);
             let Some(next) = page["next_cursor"].as_str() else { break };
@@ -45,9 +54,14 @@ impl Api {
         Ok(all)
     }
 
-    /// A change that has an operation. Succeeds only when that has.
+    /// A change that has an operation. Waits for that, but for a minute at most.
+    pub async fn change<T: DeserializeOwned>(&self, method: Method, path: &str, body: Value) -> Result<T> {
+        self.send(method, &format!("{path}{}wait=true", joint(path)), body).await
+    }
+
+    /// The same, but this succeeds only when the operation has.
     pub async fn operate(&self, method: Method, path: &str, body: Value) -> Result<Value> {
-        let answer: Value = self.send(method, &format!("{path}{}wait=true", joint(path)), body).await?;
+        let answer: Value = self.change(method, path, body).await?;
         let operation: Operation = serde_json::from_value(answer["operation"].clone())?;
         if operation.state.has_ended() {
             return Ok(answer);
@@ -72,6 +86,12 @@ impl Api {
         let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(|error| Error::internal(error.to_string()))?;
         if parts.status.is_success() { Ok(bytes) } else { Err(serde_json::from_slice::<Failure>(&bytes)?.error.into()) }
     }
+}
+
+/// A name as part of an address.
+pub fn escaped(name: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+    utf8_percent_encode(name, RESERVED).to_string()
 }
 
 fn joint(path: &str) -> char {
