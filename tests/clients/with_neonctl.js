@@ -55,7 +55,7 @@ assert.equal(sql(text("connection-string preview/pr-1 --pooled"), "table orders"
 assert.deepEqual(names("branches list"), ["preview/pr-1", "main"]);
 assert.match(text("branches list"), /\[default\] main/);
 assert.match(psql(text("connection-string main@0/1000000"), "select").stderr, /create a branch at that point/);
-refused("branches create --name empty --schema-only", "branch.init_source");
+assert.equal(sql(json("branches create --name empty --schema-only").connection_uris[0].connection_uri, "select count(*) from orders"), "0");
 
 const before = sql(preview, "insert into orders values (2); commit; select pg_current_wal_flush_lsn()");
 sql(preview, "alter table orders add note text; insert into orders values (3)");

@@ -218,6 +218,10 @@ impl Agent {
         self.tell(Request::CreateTenant { name: name.into(), postgres }).await
     }
 
+    pub async fn create_empty_branch(&self, tenant: &str, name: &str, postgres: u32) -> Result<(), Error> {
+        self.tell(Request::CreateEmptyBranch { tenant: tenant.into(), name: name.into(), postgres }).await
+    }
+
     pub async fn runs(&self) -> Result<Runs, Error> {
         match self.ask(Request::Runs).await? {
             (Answer::Runs(runs), _) => Ok(runs),

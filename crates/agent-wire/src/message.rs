@@ -80,6 +80,12 @@ pub enum Request {
         name: String,
         postgres: Option<u32>,
     },
+    /// Adds a branch without a parent to a tenant. It has what initdb makes.
+    CreateEmptyBranch {
+        tenant: String,
+        name: String,
+        postgres: u32,
+    },
     /// Asks for how long the endpoints have run.
     Runs,
     /// Deletes runs that have ended and are counted, durably.

@@ -110,4 +110,10 @@ impl Provisioner {
         };
         create((self.source)()?.import_context()).map_err(ironpage_import::error::Error::into_endpoint)
     }
+
+    /// Creates a branch without a parent, unless the tenant has it.
+    pub fn create_empty_branch(&self, tenant: &str, name: &str, major: Major) -> Result<()> {
+        let create = |context: Context| new_tenant::add_empty_branch(&context, tenant, name, major);
+        create((self.source)()?.import_context()).map_err(ironpage_import::error::Error::into_endpoint)
+    }
 }

@@ -25,7 +25,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ),
     ("Database commands", &["branch", "endpoint", "tenant", "psql", "connstr", "lsn", "timestamp"]),
     ("Import and export commands", &["import", "export", "follow", "verify"]),
-    ("Project commands", &["login", "logout", "project", "link", "checkout", "role", "database", "setting", "extension"]),
+    ("Project commands", &["login", "logout", "project", "link", "checkout", "role", "database", "setting", "mask", "extension"]),
     ("Account commands", &["organisation", "member", "key", "user", "audit"]),
     ("Billing commands", &["usage", "quota", "prices", "statement"]),
     ("Security commands", &["certs", "tokens", "encryption"]),

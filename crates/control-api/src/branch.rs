@@ -1,6 +1,6 @@
 //! Branches and their history.
 
-use crate::{Connection, Endpoint, Operation, Origin, SettingsChange};
+use crate::{Connection, Data, Endpoint, Operation, Origin, SettingsChange};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -14,7 +14,7 @@ pub struct Branch {
     #[schema(example = "feature/checkout")]
     pub name: String,
     pub state: BranchState,
-    /// The branch that it was made from. Null for a project's first branch, and after the parent's deletion. A backup has the
+    /// The branch that it was made from. Null for a project's first branch, a masked or schema-only one, and after the parent's deletion. A backup has the
     /// parent of the restored branch.
     pub parent_id: Option<String>,
     /// The name of that branch.
@@ -24,6 +24,14 @@ pub struct Branch {
     /// Null unless `ironpage import` or `ironpage follow` has made it.
     #[serde(default)]
     pub origin: Option<Origin>,
+    #[serde(default)]
+    pub data: Data,
+    /// The name of the branch that it got its schema or its masked rows from. Null after the deletion of that.
+    #[serde(default)]
+    pub copied_from: Option<String>,
+    /// Whether its new branches are masked.
+    #[serde(default)]
+    pub has_masking_rules: bool,
     /// Whether it is the project's default branch.
     pub default: bool,
     /// A protected branch cannot be deleted or reset, cannot have an expiry, and is restored only with a confirmation. The API deletes
@@ -91,6 +99,9 @@ pub struct NewBranch {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub at_time: Option<String>,
+    /// Default: `masked` if the parent has masking rules, and otherwise `all`. Only an admin may bypass the rules with `all`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data: Option<Data>,
     /// Deletes the branch at this time.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]

@@ -188,6 +188,18 @@ pub async fn apply(app: &App, branch: &rows::Branch, replace: Replace) -> Result
     Postgres::of(app, branch).await?.set_passwords(&wanted).await
 }
 
+/// Gives the managed roles of a copy their passwords. The copy has no parent, but manages the same roles as `original_id`.
+pub async fn set_first(app: &App, copy: &rows::Branch, original_id: Option<&str>) -> Result<()> {
+    let db = app.db().await?.begin().await?;
+    inherit(app, &db, &rows::Branch { parent_id: original_id.map(Into::into), ..copy.clone() }).await?;
+    let known = rows(&db, &copy.id).await?;
+    db.commit().await?;
+    let postgres = Postgres::of(app, copy).await?;
+    let logins = postgres.texts("SELECT rolname::text FROM pg_authid WHERE rolcanlogin", &[]).await?;
+    let wanted = logins.iter().filter_map(|role| current(&known, role)).map(|row| (row.role.as_str(), row.verifier.as_str()));
+    postgres.set_passwords(&Vec::from_iter(wanted)).await
+}
+
 /// The generated password that fits a verifier. Without a verifier, the role's current password.
 pub async fn find(app: &App, branch_id: &str, role: &str, verifier: Option<&str>) -> Result<Found> {
     let (mut known, keys) = (rows(&app.db().await?, branch_id).await?, Keys::read(&app.dir));

@@ -4,7 +4,7 @@ use crate::client::{Api, escaped};
 use crate::error::{Error, Result, quoted};
 use crate::names;
 use axum::http::Method;
-use ironpage_control_api::{Branch, BranchCreated, Code, NewBranch, Schema};
+use ironpage_control_api::{Branch, BranchCreated, Code, Data, NewBranch, Schema};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -35,6 +35,7 @@ pub async fn read(api: &Api, branch: &Branch, point: &Point, database: &str) -> 
         parent: Some(branch.id.clone()),
         at_lsn: point.lsn.clone(),
         at_time: point.time.clone(),
+        data: branch.has_masking_rules.then_some(Data::None),
         ttl_seconds: Some(COPY_TTL_SECONDS),
         ..NewBranch::default()
     };

@@ -51,9 +51,28 @@ pub async fn metrics(agent: &Agent, id: &EndpointId) -> Result<Option<PostgresMe
     tokio::time::timeout(METRICS_PATIENCE, ask).await.map_err(|_| Error::unavailable("the endpoint does not answer"))?
 }
 
+#[derive(Clone, Copy)]
+pub struct Login<'a> {
+    pub role: &'a str,
+    pub password: &'a str,
+    pub database: &'a str,
+    pub options: &'a str,
+}
+
+impl Login<'_> {
+    /// The agent's connections need no password for that role.
+    pub fn administrator(database: &str) -> Login<'_> {
+        Login { role: ADMINISTRATOR, password: "", database, options: ADMINISTRATION_OPTIONS }
+    }
+}
+
 async fn log_in(socket: tokio::net::UnixStream, database: &str, application: &str) -> Result<Link> {
+    log_in_as(socket, Login::administrator(database), application).await
+}
+
+async fn log_in_as(socket: tokio::net::UnixStream, login: Login<'_>, application: &str) -> Result<Link> {
     let mut config = Config::new();
-    config.user(ADMINISTRATOR).dbname(database).options(ADMINISTRATION_OPTIONS).application_name(application);
+    config.user(login.role).password(login.password).dbname(login.database).options(login.options).application_name(application);
     let (client, connection) = patiently(config.connect_raw(socket, NoTls)).await?;
     Ok(Link::new(client, connection))
 }
@@ -81,6 +100,17 @@ impl Postgres {
     pub async fn observer(app: &App, branch: &rows::Branch) -> Result<Postgres> {
         let socket = app.agent.connect(&definitions::agent_id(branch.writer()?)?, Target::Postgres).await?;
         log_in(socket, ADMINISTRATION_DATABASE, OBSERVER).await.map(Postgres)
+    }
+
+    /// A further session of a step. It waits for no earlier one.
+    pub async fn with(app: &App, branch: &rows::Branch, login: Login<'_>) -> Result<Postgres> {
+        let socket = app.agent.connect(&definitions::agent_id(branch.writer()?)?, Target::Postgres).await?;
+        log_in_as(socket, login, "ironpage-copy").await.map(Postgres)
+    }
+
+    /// For statements that may take any time.
+    pub fn client(&self) -> &tokio_postgres::Client {
+        &self.0.client
     }
 
     /// The verifier has a random salt, so a role that has it was made by an earlier attempt.
@@ -247,7 +277,7 @@ async fn patiently<T>(work: impl Future<Output = std::result::Result<T, tokio_po
     tokio::time::timeout(PATIENCE, work).await.map_err(|_| Error::unavailable("the endpoint does not answer"))?.map_err(failed)
 }
 
-fn failed(error: tokio_postgres::Error) -> Error {
+pub fn failed(error: tokio_postgres::Error) -> Error {
     let Some(refusal) = error.as_db_error() else {
         return Error::unavailable(format!("the connection to the endpoint failed: {}", with_causes(&error)));
     };

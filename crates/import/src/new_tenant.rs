@@ -1,12 +1,13 @@
-//! Gives a new tenant its branch main, from the template.
+//! Gives a new tenant its branch main from the template, and an existing one further such branches.
 
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::template::Template;
-use ironpage_endpoint::api::{ApiCode, Tenant};
+use ironpage_endpoint::api::{ApiCode, BranchState, Reach, Tenant};
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::names::{MAIN, branch_in_words};
 use ironpage_endpoint::programs::Programs;
+use ironpage_endpoint::user::Owner;
 use ironpage_endpoint::{Error as EndpointError, installed, progress};
 use ironpage_layout::Major;
 use std::fs::{self, DirBuilder};
@@ -58,7 +59,19 @@ pub fn complete(context: &Context, tenant: &Tenant, template: Template) -> Resul
     if let Some(major) = Major::of(template.postgres_version).filter(|_| tenant.name == MAIN) {
         remember(context, major);
     }
-    template.for_new_tenant()?.import_main(&context.pageserver, tenant.id)
+    template.for_new_tenant()?.import(&context.pageserver, tenant.id, MAIN)
+}
+
+/// Does nothing if the branch is there. An interrupted attempt may have left a part of it.
+pub fn add_empty_branch(context: &Context, tenant: &str, name: &str, major: Major) -> Result<()> {
+    let api = context.api();
+    match api.find_branch(tenant, name)? {
+        Some(there) if there.state == BranchState::Active => return Ok(()),
+        Some(part) => drop(api.delete_branch(tenant, &part.id.to_string(), Reach::Alone)?),
+        None => {}
+    }
+    let template = Template::of(context, &Programs::of(major)?, &Owner::of_postgres()?)?;
+    template.for_new_tenant()?.import(&context.pageserver, api.tenant(tenant)?.id, name)
 }
 
 /// Whether the tenant can be used. One whose creation was interrupted has no branch.

@@ -386,6 +386,11 @@ impl Server {
                     created => created.map(done).map_err(refusal)?,
                 }
             }
+            Request::CreateEmptyBranch { tenant, name, postgres } => {
+                let major = postgres.to_string().parse::<Major>().map_err(|error| refusal(error.into()))?;
+                let _one_at_a_time = lock(&self.creating_tenant);
+                self.context.provisioner.create_empty_branch(&tenant, &name, major).map(done).map_err(refusal)?
+            }
         };
         Ok((answer, None))
     }

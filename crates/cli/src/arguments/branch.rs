@@ -28,6 +28,15 @@ pub enum Command {
         /// Keep the passwords of its parent, instead of giving it its own; only for projects
         #[arg(long)]
         keep_passwords: bool,
+        /// Copy no rows, only the schema; only for projects
+        #[arg(long, group = "data")]
+        schema_only: bool,
+        /// Copy the rows through the parent's masking rules, as is the default if it has any; only for projects
+        #[arg(long, group = "data")]
+        masked: bool,
+        /// Keep the original rows despite masking rules; only for a project's admins
+        #[arg(long, group = "data")]
+        unmasked: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,

@@ -18,6 +18,7 @@ pub mod explain;
 pub mod failover;
 pub mod import;
 pub mod machine;
+pub mod mask;
 pub mod pageserver;
 pub mod postgres;
 pub mod project;
@@ -141,6 +142,8 @@ pub enum Command {
     Database(catalog::Request<DatabaseCommand>),
     /// List and change the settings of Postgres on a project's branch, including preloaded libraries
     Setting(catalog::Request<postgres::SettingCommand>),
+    /// List and change the rules that mask the rows of a project's branch in its new branches
+    Mask(catalog::Request<mask::Command>),
     /// List and change the extensions that the owners of projects may use; for administrators
     Extension(postgres::ExtensionRequest),
     /// Run the private certificate authority (CA)
@@ -378,6 +381,7 @@ impl Command {
             Self::Role(request) => !matches!(request.subcommand, RoleCommand::List),
             Self::Database(request) => !matches!(request.subcommand, DatabaseCommand::List),
             Self::Setting(request) => !matches!(request.subcommand, postgres::SettingCommand::List),
+            Self::Mask(request) => !matches!(request.subcommand, mask::Command::List),
             Self::Extension(request) => !matches!(request.subcommand, postgres::ExtensionCommand::List),
             Self::Accounts(Organisation(request)) => !matches!(request.subcommand, accounts::OrganisationCommand::List),
             Self::Accounts(Member(within)) => !matches!(within.request.subcommand, accounts::MemberCommand::List),

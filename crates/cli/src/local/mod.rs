@@ -86,6 +86,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         | Command::Checkout(_)
         | Command::Role(_)
         | Command::Setting(_)
+        | Command::Mask(_)
         | Command::Extension(_)
         | Command::Database(_) => {
             unreachable!("`remote::run` takes these commands")

@@ -12,7 +12,8 @@ use crate::output::text::{local_time, quoted, with_fields};
 use crate::output::tree::Shape;
 use crate::output::{self, Format};
 use ironpage_control_api::{
-    Branch, BranchChange, BranchChanged, BranchCreated, BranchRestored, BranchState, Code, Deleted, NewBranch, Reset, Restore,
+    Branch, BranchChange, BranchChanged, BranchCreated, BranchRestored, BranchState, Code, Data, Deleted, NewBranch, Reset,
+    Restore,
 };
 use ironpage_control_client::with_query;
 use ironpage_endpoint::api::{At, Reach};
@@ -29,7 +30,8 @@ const SETTLE_MAX: Duration = Duration::from_secs(120);
 
 pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<ExitCode> {
     match subcommand {
-        Command::Create { name, from, at, ttl, if_not_exists, protect, keep_passwords, json } => {
+        Command::Create { name, from, at, ttl, if_not_exists, protect, keep_passwords, schema_only, masked, unmasked, json } => {
+            let data = [(schema_only, Data::None), (masked, Data::Masked), (unmasked, Data::All)];
             let PointInTime { at_lsn, at_time } = PointInTime::of(*at);
             let new = NewBranch {
                 name: name.clone(),
@@ -38,6 +40,7 @@ pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<ExitCode> {
                 at_time,
                 ttl_seconds: seconds(*ttl),
                 protected: protect.then_some(true),
+                data: data.into_iter().find_map(|(is_given, data)| is_given.then_some(data)),
                 keep_passwords: keep_passwords.then_some(true),
                 ..NewBranch::default()
             };
@@ -126,8 +129,13 @@ fn create(scope: &Scope<'_>, new: &NewBranch, at: Option<At>, format: Format) ->
         let more = json!({ "branch": as_json(scope, &branch), "created": true, "connection": connection });
         return output::answer(format, &with_fields(&point_as_json(&branch, at), more), String::new);
     }
-    let parent = printable(branch.parent.as_deref().unwrap_or_default());
-    let mut text = format!("made {} from '{parent}'{}", scope.in_words(&branch), point_in_words(&branch, at, " at"));
+    let parent = printable(branch.parent.as_deref().or(branch.copied_from.as_deref()).unwrap_or_default());
+    let rest = match branch.data {
+        Data::All => point_in_words(&branch, at, " at"),
+        Data::None => ", with its schema and without rows".into(),
+        Data::Masked => ", with masked rows".into(),
+    };
+    let mut text = format!("made {} from '{parent}'{rest}", scope.in_words(&branch));
     if branch.expires_at.is_some() {
         text += &format!("\nit is deleted automatically at {}", local_time(branch.expires_at.as_deref()));
     }
@@ -222,7 +230,7 @@ fn start_of(branch: &Branch) -> Option<Lsn> {
 
 fn point_as_json(branch: &Branch, at: Option<At>) -> Value {
     let (lsn, requested) = (start_of(branch).map(|lsn| lsn.to_string()), PointInTime::of(at).at_lsn);
-    json!({ "rounded": requested.is_some() && requested != lsn, "lsn": lsn, "requested_lsn": requested })
+    json!({ "rounded": requested.is_some() && requested != lsn && branch.data == Data::All, "lsn": lsn, "requested_lsn": requested })
 }
 
 fn point_in_words(branch: &Branch, at: Option<At>, preposition: &str) -> String {

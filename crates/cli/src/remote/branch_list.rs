@@ -17,6 +17,8 @@ pub fn list(scope: &Scope<'_>, shape: Shape, format: Format) -> Result<()> {
         let marks = [
             (branch.default, "default"),
             (branch.protected, "protected"),
+            (branch.data == ironpage_control_api::Data::Masked, "masked"),
+            (branch.data == ironpage_control_api::Data::None, "schema only"),
             (scope.is_checked_out(branch), "checked out"),
             (branch.state != BranchState::Ready, &state),
         ];

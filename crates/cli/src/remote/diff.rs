@@ -12,7 +12,7 @@ use crate::output::{Format, branch};
 use crate::postgres_client;
 use ironpage_cluster::branch::diff::{EXTENSION_VERSIONS, SYSTEM_DATABASES, compare};
 use ironpage_control_api::{
-    Branch, BranchCreated, Code, Database, EndpointCreated, EndpointKind, NewBranch, NewEndpoint, Origin, Role,
+    Branch, BranchCreated, Code, Data, Database, EndpointCreated, EndpointKind, NewBranch, NewEndpoint, Origin, Role,
 };
 use ironpage_endpoint::dump::{TIME_ZONE, comparable};
 use ironpage_endpoint::escape::printable;
@@ -40,7 +40,9 @@ fn schema(scope: &Scope<'_>, branch: &Branch, user: Option<&str>) -> Result<Stri
 fn schema_of_copy(scope: &Scope<'_>, branch: &Branch, user: Option<&str>) -> Result<String> {
     progress::line(&format!("you may not connect to {}: reading its schema from a temporary branch", scope.in_words(branch)));
     let name = format!("diff-{}-{}", jiff::Timestamp::now().as_microsecond(), std::process::id());
-    let new = NewBranch { name, parent: Some(branch.id.clone()), ttl_seconds: Some(COPY_TTL_SECONDS), ..NewBranch::default() };
+    let data = branch.has_masking_rules.then_some(Data::None);
+    let new =
+        NewBranch { name, data, parent: Some(branch.id.clone()), ttl_seconds: Some(COPY_TTL_SECONDS), ..NewBranch::default() };
     let signals = interrupts::catch()?;
     let BranchCreated { branch: copy, warnings, .. } = scope.client().post(&scope.path("branches"), &new)?;
     super::branch::warn(&warnings);

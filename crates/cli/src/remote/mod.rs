@@ -17,6 +17,7 @@ pub mod health;
 mod history;
 mod import;
 mod login;
+mod mask;
 mod postgres;
 mod project;
 mod project_members;
@@ -86,6 +87,7 @@ fn run_at(mut target: Target, arguments: &Arguments) -> Result<ExitCode> {
         Command::Endpoint { subcommand } => endpoint::run(&scope()?, subcommand)?,
         Command::Role(request) => catalog::role(&scope()?, request)?,
         Command::Database(request) => catalog::database(&scope()?, request)?,
+        Command::Mask(request) => mask::run(&scope()?, request)?,
         Command::Setting(request) => postgres::setting(&scope()?, request)?,
         Command::Extension(request) => postgres::extension(&target, request)?,
         Command::Link(request) => checkout::link(&target, request)?,

@@ -237,7 +237,9 @@ impl Kind {
             Command::Project { .. } | Command::Role(_) | Command::Database(_) | Command::Link(_) | Command::Checkout(_) => {
                 Kind::ControlPlane
             }
-            Command::Accounts(_) | Command::Metering(_) | Command::Setting(_) | Command::Extension(_) => Kind::ControlPlane,
+            Command::Accounts(_) | Command::Metering(_) | Command::Setting(_) | Command::Mask(_) | Command::Extension(_) => {
+                Kind::ControlPlane
+            }
             Command::Branch { .. } | Command::Endpoint { .. } | Command::Tenant { .. } | Command::Status { .. } => Kind::Either,
             Command::Psql { .. } | Command::Connstr { .. } | Command::Lsn { .. } | Command::Timestamp { .. } => Kind::Either,
             Command::Export { .. } => Kind::Either,

@@ -57,6 +57,7 @@ pub fn router(api: Router) -> Router {
         .route(&format!("{BRANCH}/sql"), with_forms(editor::editor))
         .route(&format!("{BRANCH}/metrics"), get(metrics::metrics))
         .route(&format!("{BRANCH}/roles"), with_forms(catalog::catalog))
+        .route(&format!("{BRANCH}/masking"), with_forms(masking::masking))
         .route(&format!("{BRANCH}/restore"), with_forms(branch::restore))
         .route(&format!("{BRANCH}/settings"), with_forms(branch::settings))
         .route("/server", with_forms(server::users))

@@ -46,13 +46,13 @@ pub fn need(action: &str) -> Option<Need> {
         "list_endpoints" | "list_branch_endpoints" | "get_endpoint" | "get_endpoint_metrics" => Need::Role(Viewer),
         "list_roles" | "get_role" | "list_databases" | "get_database" => Need::Role(Viewer),
 
-        "create_project" | "create_branch" => Need::Role(Developer),
+        "create_project" | "create_branch" | "get_masking_rules" => Need::Role(Developer),
         "update_branch" | "delete_branch" | "reset_branch" | "restore_branch" | "get_connection" | "run_sql" => Need::Branch,
         "create_endpoint" | "update_endpoint" | "delete_endpoint" | "start_endpoint" | "stop_endpoint" => Need::Branch,
         "create_role" | "update_role" | "delete_role" | "create_database" | "update_database" | "delete_database" => Need::Branch,
         "get_postgres_settings" | "update_postgres_settings" | "get_schema" => Need::Branch,
 
-        "update_project" | "delete_project" | "update_member" | "list_audit" => Need::Role(Admin),
+        "update_project" | "delete_project" | "update_member" | "list_audit" | "update_masking_rules" => Need::Role(Admin),
         "undelete_project" | "purge_project" | "undelete_branch" | "purge_branch" => Need::Role(Admin),
         "list_invitations" | "create_invitation" | "delete_invitation" => Need::Role(Admin),
         "list_project_members" | "set_project_role" | "remove_project_role" => Need::Members,
@@ -195,8 +195,12 @@ async fn of_organisation(db: &Session, caller: &Caller, input: &Input, scope: &m
 }
 
 impl Scope {
-    /// The backup of a restore has the only copy of what a branch has lost, so it counts like that branch.
+    /// The backup of a restore has the only copy of what a branch has lost, so it counts like that branch. The source of a
+    /// masked branch has the original rows, so nobody may use it.
     pub async fn check_protection(&self, db: &Session, branch: &rows::Branch) -> Result<()> {
+        if branch.source_of.is_some() {
+            return branch.check_loaded();
+        }
         let query = "WITH RECURSIVE origins AS (SELECT * FROM branches WHERE id = $1 \
             UNION SELECT b.* FROM branches b JOIN origins o ON b.id = o.backup_of) SELECT name FROM origins WHERE protected";
         match db.column::<String>(query, &[&branch.id]).await?.pop() {

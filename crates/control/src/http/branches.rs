@@ -1,7 +1,7 @@
 //! The routes of branches, except those about their history.
 
 use super::call::Call;
-use super::{Changed, connection, endpoints};
+use super::{Changed, connection, endpoints, masking};
 use crate::app::App;
 use crate::error::{Error, Result, found, quoted};
 use crate::operation::{Plan, Step};
@@ -95,6 +95,7 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     check_name(&db, &project, &new.name).await?;
     db.branch(&project, &parent.id).await?.check_stays()?;
     quota::check_creation(&db, quota::Owner::of(&project)).await?;
+    let (data, rules) = masking::choose(call, &db, &parent, &new).await?;
     let id = names::new_id("br")?;
     db.change(
         "INSERT INTO branches (id, storage_name, project_id, name, parent_id, protected, keeps_passwords, expires_at) \
@@ -109,6 +110,10 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
             .await?;
     }
     let branch = db.branch_by_id(&id).await?;
+    if data != Data::All {
+        let plan = masking::plan_copy(call, &db, &branch, at, (data, rules)).await?;
+        return Ok((db, plan));
+    }
     // The answer needs the passwords now. The step adds those of roles that earlier operations have yet to create.
     passwords::inherit(&call.app, &db, &branch).await?;
     let mut steps = vec![Step::Define, Step::CreateBranch { parent_id: parent.id, at }, Step::InheritPasswords];
@@ -182,7 +187,7 @@ pub async fn delete_branch(call: Call) -> Changed<Deleted> {
         if (recursive, keep_children) == (Some(true), Some(true)) {
             return Err(Error::invalid("give either recursive or keep_children, not both"));
         }
-        let (db, project, branch) = call.lock_branch().await?;
+        let (db, project, branch) = call.lock_branch_to_delete().await?;
         check_can_go(&branch)?;
         imports::check_not_following(&call.app, &branch).await?;
         let mut ids = vec![branch.id.clone()];
@@ -297,6 +302,9 @@ fn with_storage(row: rows::Branch, stored: Option<&ironpage_storage_api::Branch>
         parent: row.parent,
         backup_of: row.backup_of,
         origin: row.origin,
+        data: row.data,
+        copied_from: row.copied_from,
+        has_masking_rules: row.has_masking_rules,
         default: row.is_default,
         protected: row.protected,
         endpoint_id: row.endpoint_id,

@@ -191,6 +191,13 @@ impl Call {
 
     /// The same for a change of a branch. It may have been protected since the gate looked.
     pub async fn lock_branch(&self) -> Result<(Session, rows::Project, rows::Branch)> {
+        let (db, project, branch) = self.lock_branch_to_delete().await?;
+        branch.check_loaded()?;
+        Ok((db, project, branch))
+    }
+
+    /// A deletion also ends the load of a branch.
+    pub async fn lock_branch_to_delete(&self) -> Result<(Session, rows::Project, rows::Branch)> {
         let (db, project) = self.lock_project().await?;
         let branch = db.branch(&project, self.named("branch")).await?;
         branch.check_stays()?;

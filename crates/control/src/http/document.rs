@@ -54,7 +54,7 @@ pub fn route(path: &str, method: &Method) -> &'static Value {
 pub fn has_operation(path: &str, method: &str) -> bool {
     let is_safe = ["get", "head"].iter().any(|safe| method.eq_ignore_ascii_case(safe));
     let is_of_project = ["/v1/projects", "/v1/deleted-projects"].iter().any(|start| path.starts_with(start));
-    !is_safe && is_of_project && !["/sql", "/quotas", "/members/{user}"].iter().any(|end| path.ends_with(end))
+    !is_safe && is_of_project && !["/sql", "/quotas", "/masking-rules", "/members/{user}"].iter().any(|end| path.ends_with(end))
 }
 
 fn build() -> Value {

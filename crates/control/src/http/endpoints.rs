@@ -217,7 +217,9 @@ async fn lock(call: &Call, kind: OperationKind, step: Step) -> Result<(Session, 
     let (db, project) = call.lock_project().await?;
     let endpoint = db.endpoint(&project, call.named("endpoint")).await?;
     endpoint.check_stays()?;
-    call.scope.check_protection(&db, &db.branch_by_id(&endpoint.branch_id).await?).await?;
+    let branch = db.branch_by_id(&endpoint.branch_id).await?;
+    call.scope.check_protection(&db, &branch).await?;
+    branch.check_loaded()?;
     let (branch_id, endpoint_id) = (Some(endpoint.branch_id.clone()), Some(endpoint.id.clone()));
     Ok((db, endpoint, Plan { branch_id, endpoint_id, ..Plan::new(kind, &project.id, vec![step]) }))
 }

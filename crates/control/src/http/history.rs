@@ -30,11 +30,13 @@ async fn prepare_reset(call: &Call) -> Result<(Session, Plan)> {
     let (db, project, branch) = call.lock_branch().await?;
     branch.check_unprotected("reset")?;
     let name = quoted(&branch.name);
-    if branch.parent_id.is_none() {
+    let Some(parent_id) = &branch.parent_id else {
+        let fresh = if branch.data == Data::All { "" } else { "For fresh data, delete it and create it again. " };
         return Err(Error::conflict(format!(
-            "branch {name} has no parent to be reset to. A restore takes it back to its own past"
+            "branch {name} has no parent to be reset to. {fresh}A restore takes it back to its own past"
         )));
-    }
+    };
+    super::masking::check_may_have_all(call, &db, parent_id).await?;
 
     // A child that was made before the branch's last restore reads the backup, and stays.
     let present = stored.iter().find(|stored| stored.name == branch.storage_name).map(|stored| stored.id);

@@ -16,6 +16,7 @@ mod history;
 mod imports;
 mod keys;
 mod machines;
+mod masking;
 mod me;
 mod members;
 mod operations;
@@ -84,6 +85,8 @@ fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(history::reset_branch))
         .routes(routes!(history::restore_branch))
         .routes(routes!(history::get_moment))
+        .routes(routes!(masking::get_masking_rules))
+        .routes(routes!(masking::update_masking_rules))
         .routes(routes!(connection::get_connection))
         .routes(routes!(endpoints::list_endpoints))
         .routes(routes!(endpoints::list_branch_endpoints))

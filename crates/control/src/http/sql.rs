@@ -4,10 +4,16 @@ use super::call::Call;
 use super::{connection, databases, roles};
 use crate::error::{Error, Result, quoted};
 use crate::script::{self, Login};
-use crate::{definitions, dump, sql, storage};
+use crate::tools::Tools;
+use crate::{definitions, sql};
 use axum::Json;
 use ironpage_control_api::*;
-use ironpage_layout::Major;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+const DUMP_TIME: Duration = Duration::from_secs(60);
+static DUMPS: Semaphore = Semaphore::const_new(4);
 
 /// Run SQL on a branch
 ///
@@ -44,9 +50,12 @@ pub async fn get_schema(call: Call) -> Result<Json<Schema>> {
     let database = databases::find(&catalog, &branch, database.as_ref().unwrap_or(&branch.first_database))?.name.clone();
     let endpoint = call.app.db().await?.endpoint_by_id(branch.writer()?).await?;
     crate::usage::quota::check_start(&endpoint)?;
-    let version = storage::branch(&call.app, &branch).await?.postgres_version;
-    let major = Major::supporting(version).map_err(|error| Error::internal(error.to_string()))?;
-    Ok(Json(Schema { sql: dump::schema(&call.app, &definitions::agent_id(&endpoint.id)?, major, database).await? }))
+    let busy = || Error::new(Code::Busy, "too many schemas are being read. Try again");
+    let _place = timeout(DUMP_TIME / 4, DUMPS.acquire()).await.map_err(|_| busy())?.map_err(|_| busy())?;
+    let tools = Tools { app: &call.app, branch: &branch, login: sql::Login::administrator(&database) };
+    let dump = timeout(DUMP_TIME, tools.dump_schema("plain")).await;
+    let dump = dump.map_err(|_| Error::conflict("pg_dump takes over a minute. Run it yourself"))??;
+    Ok(Json(Schema { sql: ironpage_endpoint::dump::comparable(&String::from_utf8_lossy(&dump)) }))
 }
 
 /// Get an endpoint's present metrics

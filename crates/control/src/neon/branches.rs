@@ -46,7 +46,12 @@ pub async fn create(mut request: Request) -> Answer {
         return Err(Error::invalid("a branch has at most one read_write endpoint").into());
     }
     request.allow_only("branch.archived", false)?;
-    request.allow_only("branch.init_source", "parent-data")?;
+    let data = match request.take_text("branch.init_source")?.as_deref() {
+        None => None,
+        Some("parent-data") => Some(Data::All),
+        Some("schema-only") => Some(Data::None),
+        Some(_) => return Err(Error::invalid("Ironpage supports branch.init_source only as parent-data or schema-only").into()),
+    };
     let parent_id = request.take_text("branch.parent_id")?.map(|id| ids::branch(&id));
     let mut new = NewBranch {
         name: request.take_text("branch.name")?.map_or_else(|| names::new_id("branch"), Ok)?,
@@ -54,6 +59,7 @@ pub async fn create(mut request: Request) -> Answer {
         at_time: request.take_text("branch.parent_timestamp")?,
         expires_at: request.take_text("branch.expires_at")?,
         protected: request.take("branch.protected")?,
+        data,
         no_endpoint: Some(writers.is_empty()),
         endpoint: writers.pop(),
         ..NewBranch::default()
@@ -61,7 +67,8 @@ pub async fn create(mut request: Request) -> Answer {
     let backend = request.finish()?;
     let parent = backend.branch_by_id(parent_id.as_deref()).await?;
     // As on Neon, only the children of protected branches get new passwords. A backup may be that of a protected branch.
-    (new.keep_passwords, new.parent) = (Some(!parent.protected && parent.backup_of.is_none()), Some(parent.id));
+    let is_copy = data.map_or(parent.has_masking_rules, |data| data != Data::All);
+    (new.keep_passwords, new.parent) = (Some(!parent.protected && parent.backup_of.is_none() && !is_copy), Some(parent.id));
     let first: BranchCreated = backend.change(Method::POST, &backend.in_project("/branches"), new).await?;
     let branch = first.branch.clone();
     let answer = complete(&backend, first, replicas).await;

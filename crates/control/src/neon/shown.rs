@@ -76,6 +76,7 @@ pub fn branch(branch: &Branch) -> Value {
         "current_state": state,
         "pending_state": pending,
         "logical_size": storage.map(|storage| storage.logical_bytes).filter(|bytes| *bytes > 0),
+        "init_source": (branch.data == Data::None).then_some("schema-only"),
         "default": branch.default,
         "primary": branch.default,
         "protected": branch.protected,

@@ -9,8 +9,8 @@ use crate::passwords::{self, Replace};
 use crate::sql::{self, Postgres};
 use crate::store::rows;
 use crate::values::PointInTime;
-use crate::{definitions, fault, imports, postgres_settings, storage};
-use ironpage_control_api::PostgresSettingsChange;
+use crate::{copy, definitions, fault, imports, postgres_settings, storage};
+use ironpage_control_api::{MaskingRule, PostgresSettingsChange};
 use ironpage_storage_api::{BranchState, Kind, NewBranch};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -48,6 +48,23 @@ pub enum Step {
     CreateBranch {
         parent_id: String,
         at: Option<PointInTime>,
+    },
+    /// The next four make a masked or schema-only branch: see [`copy`].
+    CreateSource {
+        source_id: String,
+        parent_id: String,
+        at: Option<PointInTime>,
+    },
+    CreateEmptyBranch {
+        source_id: String,
+    },
+    /// It runs beside the project's later operations.
+    Copy {
+        source_id: String,
+        rules: Vec<MaskingRule>,
+    },
+    EraseSource {
+        source_id: String,
     },
     /// Fails if the branch of a new read-only endpoint was reset or restored since the request.
     CheckMoment,
@@ -129,6 +146,7 @@ impl Step {
     pub async fn run(&self, app: &Arc<App>, operation: &Row) -> Result<Option<String>> {
         let project_id = &operation.project_id;
         let branch = || async { app.db().await?.branch_by_id(operation.branch_id()?).await };
+        let other = async |id: &str| app.db().await?.branch_by_id(id).await;
         let postgres = || async { Postgres::of(app, &branch().await?).await };
         match self {
             Step::Redefine => definitions::send(app, operation.endpoint_id()?).await?,
@@ -163,6 +181,19 @@ impl Step {
             }
             Step::SetHistory => set_history(app, project_id).await?,
             Step::CreateBranch { parent_id, at } => create_branch(app, &branch().await?, parent_id, *at).await?,
+            Step::CreateSource { source_id, parent_id, at } => {
+                create_branch(app, &other(source_id).await?, parent_id, *at).await?
+            }
+            Step::CreateEmptyBranch { source_id } => {
+                let major = storage::branch(app, &other(source_id).await?).await?.postgres_version / 10_000;
+                let name = branch().await?.storage_name;
+                fault::around("the creation of an empty branch", app.agent.create_empty_branch(project_id, &name, major)).await?;
+                storage::secure(app, project_id).await?;
+            }
+            Step::Copy { source_id, rules } => {
+                Box::pin(copy::run(app, &other(source_id).await?, &branch().await?, rules)).await?
+            }
+            Step::EraseSource { source_id } => erase::objects(app, project_id, std::slice::from_ref(source_id)).await?,
             Step::CheckMoment => {
                 let endpoint = app.db().await?.endpoint_by_id(operation.endpoint_id()?).await?;
                 let timeline = storage::branch(app, &branch().await?).await?.id;
@@ -231,6 +262,7 @@ impl Step {
                 | Step::OpenImport
                 | Step::Erase
                 | Step::EraseUnfinished
+                | Step::EraseSource { .. }
                 | Step::Keep { .. }
                 | Step::SetHistory
                 | Step::Redefine
@@ -248,7 +280,12 @@ impl Step {
             Step::Suspend => "stopping endpoints",
             Step::CreateTenant { .. } => "creating the project's storage",
             Step::SetHistory => "setting the retention period",
-            Step::CreateBranch { .. } => "creating the branch's storage",
+            Step::CreateBranch { .. } | Step::CreateSource { .. } | Step::CreateEmptyBranch { .. } => {
+                "creating the branch's storage"
+            }
+            Step::Copy { rules, .. } if rules.is_empty() => "copying the schema",
+            Step::Copy { .. } => "copying the schema and the masked rows",
+            Step::EraseSource { .. } => "deleting the temporary source",
             Step::CheckMoment | Step::NoteTimeline { .. } => "checking the branch",
             Step::Reset => "resetting the branch",
             Step::Restore { .. } => "restoring the branch",

@@ -1,4 +1,6 @@
 //! Runs operations: one at a time in each project, in the order of their requests, and several projects at once.
+//!
+//! A copy can take hours. So an operation leaves its project's queue for that step, and waits in a second one with the other copies.
 
 use super::{Row, Step};
 use crate::app::App;
@@ -16,7 +18,10 @@ use tokio::time::sleep;
 
 /// How many steps run at once. An operation that waits for its next attempt does not count.
 const STEPS_MAX: usize = 8;
-const PROJECTS_MAX: i64 = 1024;
+const COPIES_MAX: usize = 4;
+const QUEUES_MAX: i64 = 1024;
+/// The name of an operation's queue.
+const QUEUE: &str = "project_id || CASE WHEN state <> 'undoing' AND steps -> step ->> 'do' = 'copy' THEN '/copies' ELSE '' END";
 /// The dispatcher also looks by itself, because a request may be dropped between its commit and its notice.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
@@ -27,20 +32,21 @@ const INTERNAL_RETRIES_MAX: u32 = 2;
 
 /// Dropping this future stops all workers.
 pub async fn dispatch(app: &Arc<App>) -> Infallible {
-    let (mut workers, mut projects) = (JoinSet::new(), BTreeMap::new());
-    let slots = Arc::new(Semaphore::new(STEPS_MAX));
+    let (mut workers, mut queues) = (JoinSet::new(), BTreeMap::new());
+    let [for_steps, for_copies] = [STEPS_MAX, COPIES_MAX].map(|count| Arc::new(Semaphore::new(count)));
     loop {
-        let query = "SELECT project_id FROM unfinished GROUP BY project_id ORDER BY min(sequence) LIMIT $1";
-        let waiting = async { app.db().await?.column::<String>(query, &[&PROJECTS_MAX]).await };
-        for project in waiting.await.unwrap_or_default() {
-            projects.entry(project.clone()).or_insert_with(|| workers.spawn(work(app.clone(), project, slots.clone())).id());
+        let query = &format!("SELECT {QUEUE} FROM unfinished GROUP BY 1 ORDER BY min(sequence) LIMIT $1");
+        let waiting = async { app.db().await?.column::<String>(query, &[&QUEUES_MAX]).await };
+        for queue in waiting.await.unwrap_or_default() {
+            let slots = if queue.contains('/') { &for_copies } else { &for_steps };
+            queues.entry(queue.clone()).or_insert_with(|| workers.spawn(work(app.clone(), queue, slots.clone())).id());
         }
         tokio::select! {
             () = app.has_work.notified() => {}
             () = sleep(LOOK_EVERY) => {}
             Some(ended) = workers.join_next_with_id() => {
                 let id = ended.as_ref().map_or_else(|error| error.id(), |(id, ())| *id);
-                projects.retain(|_, worker| *worker != id);
+                queues.retain(|_, worker| *worker != id);
                 if ended.is_err() {
                     sleep(LOOK_EVERY).await;
                 }
@@ -49,13 +55,14 @@ pub async fn dispatch(app: &Arc<App>) -> Infallible {
     }
 }
 
-/// Returns when the project has no unfinished operation.
-async fn work(app: Arc<App>, project_id: String, slots: Arc<Semaphore>) {
+/// Returns when the queue has no unfinished operation.
+async fn work(app: Arc<App>, queue: String, slots: Arc<Semaphore>) {
+    let project_id = queue.split('/').next().unwrap_or_default();
     loop {
         let slot = slots.acquire().await;
         let next = async {
-            let query = "SELECT * FROM unfinished WHERE project_id = $1 ORDER BY sequence LIMIT 1";
-            let Some(operation) = app.db().await?.first::<Row>(query, &[&project_id]).await? else { return Ok(None) };
+            let query = &format!("SELECT * FROM unfinished WHERE project_id = $1 AND {QUEUE} = $2 ORDER BY sequence LIMIT 1");
+            let Some(operation) = app.db().await?.first::<Row>(query, &[&project_id, &queue]).await? else { return Ok(None) };
             advance(&app, &operation).await.map(Some)
         };
         let pause = match next.await {

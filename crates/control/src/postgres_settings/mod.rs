@@ -124,7 +124,7 @@ async fn is_known(postgres: &Postgres, name: &str) -> Result<bool> {
 }
 
 /// The extension makes our ALTER SYSTEM wait until a quorum has the file.
-async fn write(postgres: &Postgres, wanted: &Chosen) -> Result<()> {
+pub async fn write(postgres: &Postgres, wanted: &Chosen) -> Result<()> {
     let present = chosen(postgres).await?;
     for name in present.keys().chain(wanted.keys()).collect::<BTreeSet<_>>() {
         let (value, identifier) = (wanted.get(name), escape_identifier(name));

@@ -6,7 +6,7 @@ use crate::error::{Error, Result, quoted};
 use crate::usage::largest::LargestSize;
 use crate::values::Time;
 use ironpage_agent_wire::{Restriction, View};
-use ironpage_control_api::{BranchState, Code, EndpointSettings, Origin, ProjectState};
+use ironpage_control_api::{BranchState, Code, Data, EndpointSettings, Origin, ProjectState};
 use serde::Deserialize;
 
 #[derive(Clone, Deserialize)]
@@ -55,6 +55,12 @@ pub struct Branch {
     pub protected: bool,
     pub keeps_passwords: bool,
     pub origin: Option<Origin>,
+    pub data: Data,
+    /// The name of the branch that its schema comes from, unless it has all data.
+    pub copied_from: Option<String>,
+    /// Set in the temporary branch from which the branch with this id is loaded.
+    pub source_of: Option<String>,
+    pub has_masking_rules: bool,
     /// The id of the imported or followed branch that it is, or descends from.
     pub source_id: Option<String>,
     /// Its first role, if that is not its project's. Until its data has arrived, only a role that the user has named.
@@ -225,8 +231,23 @@ impl Branch {
 
     /// Unlike the creation of another branch, this is no operation that a request could wait for.
     pub fn check_has_data(&self) -> Result<()> {
+        self.check_loaded()?;
         let message = format!("branch {} still waits for the copy of its source. Try again when it is ready", quoted(&self.name));
         if self.awaits_data() { Err(Error::conflict(message)) } else { Ok(()) }
+    }
+
+    /// The project's later operations do not wait for a copy, so none but a deletion may concern its two branches.
+    pub fn check_loaded(&self) -> Result<()> {
+        let name = quoted(&self.name);
+        match self {
+            Branch { source_of: Some(id), .. } => {
+                Err(Error::conflict(format!("branch {name} only serves to load branch {id}, and goes away afterwards")))
+            }
+            Branch { is_created: false, data: Data::None | Data::Masked, .. } => {
+                Err(Error::conflict(format!("branch {name} is still being loaded. Wait for its operation, or delete it")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// `code` is for a branch that follows a server. Its data has that server's superusers, and only its follower may change it.

@@ -5,13 +5,14 @@ use crate::error::{Error, Result};
 use serde::Deserialize;
 
 /// A released migration never changes. The schema's version is the number of those that have run.
-const MIGRATIONS: [&str; 6] = [
+const MIGRATIONS: [&str; 7] = [
     include_str!("1.sql"),
     concat!(include_str!("2/accounts.sql"), include_str!("2/usage.sql")),
     include_str!("3.sql"),
     include_str!("4.sql"),
     include_str!("5.sql"),
     include_str!("6.sql"),
+    include_str!("7.sql"),
 ];
 /// "ironpage" in ASCII.
 const LOCK: i64 = 0x6972_6f6e_7061_6765;

@@ -10,7 +10,6 @@ use crate::timeline;
 use cache::Cache;
 use ironpage_endpoint::error::{self, AtPath};
 use ironpage_endpoint::installed::server_version;
-use ironpage_endpoint::names::MAIN;
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::random::random;
 use ironpage_endpoint::user::Owner;
@@ -81,14 +80,14 @@ impl Template {
         Ok(self)
     }
 
-    /// Makes branch main of a tenant at the pageserver, durably.
-    pub(crate) fn import_main(&self, pageserver: &Peer, tenant: TenantId) -> Result<()> {
+    /// Makes a branch of a tenant at the pageserver, durably.
+    pub(crate) fn import(&self, pageserver: &Peer, tenant: TenantId, name: &str) -> Result<()> {
         let mut timeline = TimelineId::default();
         random(&mut timeline.0)?;
         let identity = Identity { tenant, timeline, system_id: self.system_id(), postgres_version: self.postgres_version };
         // initdb has found out the machine's time zone, the order of dates, and the language of text searches.
         let settings = Settings::of_directory(&self.directory.dir, None)?.of_data();
-        timeline::create(pageserver, identity, MAIN, &self.directory, &settings).map(drop)
+        timeline::create(pageserver, identity, name, &self.directory, &settings).map(drop)
     }
 }
 

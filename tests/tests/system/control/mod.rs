@@ -9,6 +9,7 @@ mod crashes;
 mod deleted;
 mod isolation;
 pub mod machines;
+mod masking;
 mod neon;
 mod owner;
 mod proxy;

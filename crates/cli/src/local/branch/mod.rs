@@ -31,6 +31,9 @@ pub fn run(dir: &Path, tenant: &str, subcommand: &Command) -> Result<ExitCode> {
         Command::Create { protect: true, .. } | Command::Create { keep_passwords: true, .. } | Command::Set { .. } => {
             return Err(needs_project("--protect and --keep-passwords"));
         }
+        Command::Create { schema_only, masked, unmasked, .. } if *schema_only || *masked || *unmasked => {
+            return Err(needs_project("--schema-only, --masked and --unmasked"));
+        }
         Command::Create { name, from, at, ttl, if_not_exists, json, .. } => {
             check_name(name)?;
             let (cluster, from) = (Cluster::open(dir)?, from.as_deref().unwrap_or(MAIN));

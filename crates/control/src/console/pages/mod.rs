@@ -7,6 +7,7 @@ pub mod catalog;
 mod deleted;
 pub mod editor;
 pub mod keys;
+pub mod masking;
 pub mod members;
 pub mod metrics;
 pub mod organisations;

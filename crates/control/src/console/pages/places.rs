@@ -51,13 +51,14 @@ pub async fn branch(visit: &Visit) -> Result<(Frame, Branch, String), Refusal> {
         ("SQL", "/sql"),
         ("Metrics", "/metrics"),
         ("Roles and databases", "/roles"),
+        ("Masking", "/masking"),
         ("Restore", "/restore"),
         ("Settings", "/settings"),
     ];
     let is_followed = branch.origin == Some(Origin::Follow);
     let is_offered = |(label, _): &(&str, &str)| match *label {
         "SQL" | "Restore" => f.is_developer() && !is_followed,
-        "Settings" => f.is_developer(),
+        "Masking" | "Settings" => f.is_developer(),
         _ => true,
     };
     f.tabs = below(&path, tabs.into_iter().filter(is_offered));

@@ -7,7 +7,7 @@ use crate::console::text;
 use crate::console::visit::{Done, Visit, unknown_form};
 use askama::Template;
 use axum::http::Method;
-use ironpage_control_api::{Branch, BranchState, DeletedBranch, Endpoint, Origin, Project};
+use ironpage_control_api::{Branch, BranchState, Data, DeletedBranch, Endpoint, Origin, Project};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,8 @@ pub async fn branches(visit: Visit) -> Page {
             return done;
         }
         let (at_time, ttl) = (super::branch::time(form)?, form.number::<u32>("life")?);
-        let new = json!({ "name": form.text("name"), "parent": form.given("parent"), "at_time": at_time, "ttl_seconds": ttl });
+        let new = json!({ "name": form.text("name"), "parent": form.given("parent"), "at_time": at_time, "ttl_seconds": ttl,
+            "data": form.given("data") });
         let made = api.operate(Method::POST, &branches, new).await?;
         let said = super::branch::with_warnings("The branch is ready.", &made);
         Ok(Done::saying(said).at(format!("{branches}/{}", made["branch"]["id"].as_str().unwrap_or_default())))

@@ -76,6 +76,8 @@ fn routes() -> Vec<(&'static str, Level, Value, u16)> {
         ("GET /v1/projects/{project}/branches/{branch}/connection", Developer, NONE, 200),
         ("POST /v1/projects/{project}/branches/{branch}/sql", Developer, json!({ "sql": "select" }), 200),
         ("GET /v1/projects/{project}/branches/{branch}/schema", Developer, NONE, 200),
+        ("GET /v1/projects/{project}/branches/{branch}/masking-rules", Developer, NONE, 200),
+        ("PATCH /v1/projects/{project}/branches/{branch}/masking-rules", Admin, json!({}), 200),
         ("GET /v1/projects/{project}/branches/{branch}/settings", Developer, NONE, 200),
         ("PATCH /v1/projects/{project}/branches/{branch}/settings", Developer, json!({ "reset": ["fsync"] }), 422),
         ("GET /v1/projects/{project}/branches/{branch}/roles", Viewer, NONE, 200),

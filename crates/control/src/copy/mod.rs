@@ -1,0 +1,66 @@
+//! Loads a new branch with the schema of another, and perhaps with its masked rows (docs/decisions/0066).
+//!
+//! The *target* begins as the output of initdb, so it shares no page and no WAL with the original. The *source* is a temporary
+//! branch of the original, which nobody else can use. The administrator reads it, and runs no code of its users for that.
+//! Loading does run such code, in checks and index expressions, so a temporary role that is no superuser does it.
+
+mod globals;
+mod masks;
+pub mod rules;
+mod tables;
+
+use crate::app::App;
+use crate::error::{Error, Result, quoted};
+use crate::sql::{Login, Postgres};
+use crate::store::rows;
+use crate::tools::Tools;
+use crate::{definitions, fault, passwords, postgres_settings};
+use globals::{Globals, Loader};
+use ironpage_control_api::{Data, MaskingRule};
+use masks::Key;
+use std::collections::BTreeMap;
+
+/// Begins anew after an earlier attempt. That has loaded only what the target may have.
+pub async fn run(app: &App, source: &rows::Branch, target: &rows::Branch, rules: &[MaskingRule]) -> Result<()> {
+    let (reader, first_role) = (Postgres::of(app, source).await?, &target.first_role);
+    let globals = Globals::read(&reader, first_role).await?;
+    // A rule that does not fit must fail before hours of work.
+    rules::check_databases(rules, &globals.databases)?;
+    let mut plans = BTreeMap::new();
+    for database in globals.databases.iter().filter(|_| target.data == Data::Masked) {
+        let session = tables::open(app, source, Login::administrator(database)).await?;
+        plans.insert(database, tables::plan(&session, database, rules).await?);
+    }
+
+    copy_settings(app, &reader, target).await?;
+    drop(reader);
+    let (loader, key) = (Loader::new()?, Key::new()?);
+    globals.begin(app, target, &loader).await?;
+    for database in &globals.databases {
+        let from = Tools { app, branch: source, login: Login::administrator(database) };
+        let to = Tools { app, branch: target, login: loader.login(database) };
+        let load = async {
+            let schema = from.dump_schema("custom").await?;
+            to.restore(&schema, "pre-data").await?;
+            if let Some(plan) = plans.get(database) {
+                fault::around("the copy of rows", tables::copy(&from, &to, plan, &key)).await?;
+            }
+            to.restore(&schema, "post-data").await?;
+            tables::refresh_views(&from, &to).await?;
+            loader.hand_over(app, target, database, &globals.heir).await
+        };
+        load.await.map_err(|error| Error::new(error.code, format!("cannot load database {}: {error}", quoted(database))))?;
+    }
+    globals.finish(app, target, &loader).await?;
+    passwords::set_first(app, target, source.parent_id.as_deref()).await
+}
+
+/// Extensions may need their libraries preloaded.
+async fn copy_settings(app: &App, source: &Postgres, target: &rows::Branch) -> Result<()> {
+    let postgres = Postgres::of(app, target).await?;
+    postgres_settings::write(&postgres, &postgres_settings::chosen(source).await?).await?;
+    if !postgres_settings::read(&postgres).await?.pending_restart.is_empty() {
+        app.agent.suspend(&definitions::agent_id(target.writer()?)?).await?;
+    }
+    Ok(())
+}

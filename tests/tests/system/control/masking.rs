@@ -1,0 +1,248 @@
+//! Schema-only and masked branches (docs/guides/masking.md).
+
+use super::MINUTE;
+use ironpage_tests::platform::text;
+use ironpage_tests::{Platform, Project, eventually, wait_until};
+use serde_json::{Value, json};
+use std::path::Path;
+
+const NONE: Value = Value::Null;
+/// Every original value that must not get out has this in it.
+const SECRET: &str = "7ec4e7";
+
+fn rule(table: &str, column: &str, mask: &str) -> Value {
+    json!({ "target": { "table": table, "column": Some(column).filter(|name| !name.is_empty()) }, "mask": mask })
+}
+
+fn set_rules(platform: &Platform, project: &Project, rules: &[Value]) {
+    let (status, answer) = platform.call("PATCH", &format!("{}/masking-rules", project.branch_path), &json!({ "set": rules }));
+    assert_eq!(status, 200, "{answer}");
+}
+
+/// Returns the error.
+fn fails(platform: &Platform, project: &Project) -> String {
+    let (status, answer) = platform.call("POST", &format!("{}/branches?wait=true", project.path), &json!({ "name": "bad" }));
+    assert_eq!((status, names(platform, project)), (409, vec!["main".into()]), "{answer}");
+    text(&answer["error"]["message"]).into()
+}
+
+fn names(platform: &Platform, project: &Project) -> Vec<String> {
+    let all = platform.get(&format!("{}/branches", project.path));
+    all["branches"].as_array().unwrap().iter().map(|branch| text(&branch["name"]).into()).collect()
+}
+
+fn has_secret(path: &Path) -> bool {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| has_secret(&entry.path())),
+        Err(_) => std::fs::read(path).is_ok_and(|bytes| bytes.windows(SECRET.len()).any(|part| part == SECRET.as_bytes())),
+    }
+}
+
+#[test]
+fn a_masked_branch_has_no_original_value_in_its_rows_its_pages_or_its_wal() {
+    let platform = &Platform::up("masked", &[]);
+    let project = platform.project("shop");
+    let script = "create domain mail as varchar(30) not null; \
+        create table people(id serial primary key, email mail unique, name text, phone text check (phone ~ '^\\+\\d+'), \
+            token uuid, photo bytea, born date, note text, shout text generated always as (upper(name)) stored); \
+        insert into people(email, name, phone, token, photo, born, note) select n || '@S', 'S ' || n, '+49 S', \
+            (repeat('S', 5) || '00')::uuid, 'S', '2000-01-01', e'a\\t\\\\b\\n' from generate_series(1, 300) n; \
+        update people set name = null where id = 1; delete from people where id = 300; \
+        create table visits(email mail references people(email), day int) partition by range (day); \
+        create table early partition of visits for values from (0) to (9); insert into visits select email, 1 from people; \
+        create table sessions as select 'S' as cookie; create materialized view names as select name from people; \
+        select lo_from_bytea(0, 'S'); alter database app set app.key = 'S'; create role web login password 'S'; analyze";
+    platform.sql(&project.uri, &script.replace('S', SECRET));
+    let born = json!({ "target": { "table": "people", "column": "born" }, "mask": "value", "value": "1970-01-01" });
+    let masks = [("email", "email"), ("name", "hash"), ("phone", "scramble"), ("token", "hash"), ("photo", "null")];
+    set_rules(platform, &project, &masks.map(|(column, mask)| rule("people", column, mask)));
+    set_rules(platform, &project, &[born, rule("visits", "email", "email"), rule("sessions", "", "no_rows")]);
+
+    let masked = platform.branch(&project, &json!({ "name": "masked" }));
+    let sql = |statement: &str| platform.sql(&masked.uri, statement);
+    assert_eq!(
+        sql("select count(*), count(name), count(distinct email), count(photo), max(born) from people"),
+        "299|298|299|0|1970-01-01"
+    );
+    assert_eq!(sql("select bool_and(email ~ '^[0-9a-f]{18}@example.com$' and note = e'a\\t\\\\b\\n') from people"), "t");
+    assert_eq!(sql("select count(*), (select count(*) from sessions) from visits join people using (email)"), "299|0");
+    assert_eq!(sql("select count(*) from names join people using (name)"), "298");
+    assert_eq!(sql("insert into people(email) values ('new') returning id > 300"), "t");
+    assert_eq!(sql("select count(*) from pg_roles where rolname ~ 'loader'"), "0");
+    assert_eq!(platform.get(&format!("{}/roles/web", masked.branch_path))["has_password"], false);
+    let shown = platform.get(&masked.branch_path);
+    assert_eq!([&shown["data"], &shown["copied_from"], &shown["parent_id"]], [&json!("masked"), &json!("main"), &NONE]);
+    assert_eq!(
+        (names(platform, &project), &platform.get("/v1/check")["differences"]),
+        (vec!["main".into(), "masked".into()], &json!([]))
+    );
+
+    // An export has every page, and the safekeepers have all WAL since initdb.
+    let tenant = project.path.rsplit('/').next().unwrap();
+    let stored = Vec::from_iter(platform.cluster.status().branches.into_iter().filter(|branch| branch.tenant == tenant));
+    assert_eq!(stored.len(), 2);
+    for branch in &stored {
+        let (name, export) = (branch.name.as_str(), platform.cluster.dir.join(format!("export-{}", branch.name)));
+        platform.cluster.must(&["--tenant", tenant, "export", name, export.to_str().unwrap()]);
+        let wal = crate::branch_starts::files_at(&platform.cluster.nth("safekeeper", 0), &branch.id).unwrap();
+        assert_eq!([has_secret(&export), has_secret(&wal)], [name == "main"; 2], "{name}");
+    }
+}
+
+#[test]
+fn a_schema_only_branch_has_the_schema_roles_and_privileges_of_a_production_database() {
+    let platform = Platform::shared();
+    let project = platform.project("schema only");
+    let mut psql = platform.client("psql");
+    psql.args(["-Xq", "-v", "ON_ERROR_STOP=1", "-d", &project.uri])
+        .args(["-c", "alter role app set ironpage.replace_superusers = on"]);
+    let more = "revoke connect on database shop from public; grant connect on database shop to readonly; \
+        alter role analyst in database shop set search_path = billing, \"A, b\"; alter role app reset all";
+    let shop = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/control/owner/shop.sql");
+    super::proxy::run(psql.arg("-f").arg(shop).args(["-c", more]));
+    platform.must("PATCH", &format!("{}/settings", project.branch_path), &json!({ "set": [{ "name": "jit", "value": "off" }] }));
+
+    let empty = platform.branch(&project, &json!({ "name": "empty", "data": "none" }));
+    let schema = |of: &Project| platform.get(&format!("{}/schema?database=shop", of.branch_path))["sql"].clone();
+    assert_eq!(text(&schema(&empty)), text(&schema(&project)));
+    for query in [
+        "select rolname, rolcanlogin, rolcreatedb, rolbypassrls, rolconfig from pg_roles order by 1",
+        "select distinct roleid::regrole::text, member::regrole::text from pg_auth_members order by 1, 2",
+        "select datname, datdba::regrole, datcollate, has_database_privilege('web', oid, 'connect'), \
+            has_database_privilege('analyst', oid, 'connect') from pg_database order by 1",
+        "select setconfig from pg_db_role_setting where setrole = 'analyst'::regrole",
+        "show jit",
+    ] {
+        assert_eq!(platform.sql(&empty.uri, query), platform.sql(&project.uri, query), "{query}");
+    }
+    let shop = super::proxy::in_database(&empty.uri, "shop");
+    assert_eq!(platform.sql(&shop, "select count(*), (select count(*) from audit.ddl) from customers"), "0|0");
+    platform.must("DELETE", &format!("{}?purge=true", project.path), &NONE);
+}
+
+#[test]
+fn a_rule_that_does_not_fit_fails_the_creation_and_shows_no_row() {
+    let platform = Platform::shared();
+    let project = platform.project("bad rules");
+    platform.sql(
+        &project.uri,
+        &format!(
+            "create table t(a text not null check (a <> 'x') unique, n int, b text); \
+        insert into t values ('1', 1, '{SECRET}'), ('2', 2, '{SECRET}')"
+        ),
+    );
+    let value = |value: &str| json!({ "target": { "table": "t", "column": "a" }, "mask": "value", "value": value });
+    for (rule, words) in [
+        (rule("t", "renamed", "hash"), "'app.public.t.renamed' does not fit: there is no such column"),
+        (rule("gone", "", "no_rows"), "no such table"),
+        (json!({ "target": { "database": "gone", "table": "t" }, "mask": "no_rows" }), "no such database"),
+        (rule("t", "n", "hash"), "for text, uuid and bytea"),
+        (rule("t", "a", "null"), "NOT NULL"),
+        (value("x"), "violates check constraint"),
+        (value("same"), "could not create unique index"),
+    ] {
+        set_rules(platform, &project, std::slice::from_ref(&rule));
+        let error = fails(platform, &project);
+        assert!(error.contains(words) && !error.contains(SECRET), "{error}");
+        let path = format!("{}/masking-rules", project.branch_path);
+        assert_eq!(platform.call("PATCH", &path, &json!({ "remove": [rule["target"]] })), (200, json!({ "rules": [] })));
+    }
+}
+
+#[test]
+fn only_an_admin_gets_past_the_rules() {
+    let platform = Platform::shared();
+    let organisation = platform.organisation("masks");
+    let [admin, developer] =
+        ["admin", "developer"].map(|role| platform.person(&organisation, &format!("{role}@masks.test"), role));
+    let made = admin.must("POST", "/v1/projects?wait=true", json!({ "name": "shop" }));
+    let (branches, main) = ("/v1/projects/shop/branches?wait=true", "/v1/projects/shop/branches/main");
+    let lsn = platform
+        .sql(text(&made["connection"]["uri"]), "create table t as select 'secret' v; commit; select pg_current_wal_flush_lsn()");
+    developer.must("POST", branches, json!({ "name": "older" }));
+    admin.must("POST", &format!("{main}/restore?wait=true"), json!({ "at_lsn": lsn, "backup_name": "backup" }));
+    developer.is_refused("POST", branches, json!({ "name": "b", "data": "masked" }), (409, "no masking rules"));
+    admin.must("PATCH", &format!("{main}/masking-rules"), json!({ "set": [rule("t", "v", "null")] }));
+    admin.must("PATCH", main, json!({ "protected": true }));
+
+    for parent in ["main", "backup"] {
+        developer.is_refused("POST", branches, json!({ "name": "b", "parent": parent, "data": "all" }), (403, "unmasked rows"));
+    }
+    developer.is_refused("POST", branches, json!({ "name": "b", "at_lsn": lsn }), (403, "earlier state"));
+    developer.is_refused("POST", "/v1/projects/shop/branches/older/reset", NONE, (403, "unmasked rows"));
+    let rows = |made: Value| platform.sql(text(&made["connection"]["uri"]), "select count(*), count(v) from t");
+    assert_eq!(rows(developer.must("POST", branches, json!({ "name": "masked", "parent": "backup" }))), "1|0");
+    assert_eq!(rows(developer.must("POST", branches, json!({ "name": "child", "parent": "masked" }))), "1|0");
+    assert_eq!(rows(admin.must("POST", branches, json!({ "name": "all", "data": "all" }))), "1|1");
+    let before = json!({ "name": "b", "parent": "masked", "at_time": made["project"]["created_at"] });
+    developer.is_refused("POST", branches, before, (422, ""));
+    let schema = developer.get("/api/v2/projects/shop/branches/main/schema?db_name=app");
+    assert!(text(&schema["sql"]).contains("CREATE TABLE public.t"), "{schema}");
+}
+
+/// Gives the project a table whose load waits until somebody ends that statement, or the time has passed.
+fn slow_to_load(platform: &Platform, project: &Project, seconds: u32) {
+    let is_loaded = "session_user ~ 'loader'";
+    platform.sql(
+        &project.uri,
+        &format!(
+            "create function public.slow() returns bool language plpgsql as $$ begin \
+            assert not (select rolsuper from pg_roles where rolname = session_user); \
+            if {is_loaded} then raise warning 'now loading'; perform pg_sleep({seconds}); end if; return true; end $$; \
+        create table t(v text check (public.slow())); insert into t values ('{SECRET}')"
+        ),
+    );
+    set_rules(platform, project, &[rule("t", "v", "hash")]);
+}
+
+/// Returns the answer to the creation once its load waits.
+fn begin_slow(platform: &Platform, project: &Project) -> Value {
+    let (status, made) = platform.call("POST", &format!("{}/branches", project.path), &json!({ "name": "slow" }));
+    assert_eq!(status, 202, "{made}");
+    let log = platform.cluster.dir.join(format!("logs/postgres-{}.log", text(&made["endpoint"]["id"])));
+    wait_until("the rows are being loaded", MINUTE, || {
+        std::fs::read_to_string(&log).is_ok_and(|log| log.contains("now loading"))
+    });
+    made
+}
+
+fn end_of(platform: &Platform, made: &Value) -> Value {
+    let path = format!("/v1/operations/{}?wait=true", text(&made["operation"]["id"]));
+    eventually("the operation ends", 3 * MINUTE, || Some(platform.get(&path)).filter(|it| !it["finished_at"].is_null()))
+}
+
+#[test]
+fn a_long_load_holds_up_no_other_operation_hides_its_source_and_ends_with_a_deletion() {
+    let platform = &Platform::up("masked-slow", &[]);
+    let project = platform.project("shop");
+    slow_to_load(platform, &project, 3600);
+    let made = begin_slow(platform, &project);
+    platform.must("POST", &format!("{}/roles", project.branch_path), &json!({ "name": "meanwhile" }));
+    let (admin, branches) = (platform.caller(&platform.key), format!("{}/branches", project.path));
+    let source = format!("source-of-{}", text(&made["branch"]["id"]));
+    admin.is_refused("GET", &format!("{branches}/{source}/connection"), NONE, (409, "only serves to load"));
+    admin.is_refused("POST", &branches, json!({ "name": "b", "parent": source }), (409, "only serves to load"));
+    admin.is_refused("POST", &format!("{branches}/slow/roles"), json!({ "name": "r" }), (409, "still being loaded"));
+    platform.must("DELETE", &format!("{branches}/slow"), &NONE);
+    assert_eq!((text(&end_of(platform, &made)["state"]), names(platform, &project)), ("failed", vec!["main".into()]));
+
+    let made = begin_slow(platform, &project);
+    platform.must("DELETE", &project.path, &NONE);
+    assert_eq!(end_of(platform, &made)["state"], "failed");
+    platform.must("POST", "/v1/deleted-projects/shop/undelete", &json!({}));
+    assert_eq!((names(platform, &project), &platform.get("/v1/check")["differences"]), (vec!["main".into()], &json!([])));
+}
+
+#[test]
+fn a_load_begins_again_after_a_kill_of_the_control_plane() {
+    let platform = &Platform::up("masked-kill", &[]);
+    let project = platform.project("shop");
+    slow_to_load(platform, &project, 4);
+    let made = begin_slow(platform, &project);
+    platform.cluster.kill(&platform.cluster.process("control", "control"));
+    platform.start();
+    assert_eq!(end_of(platform, &made)["error"], NONE);
+    let state = "select count(*), min(length(v)), (select count(*) from pg_roles where rolname ~ 'loader') from t";
+    assert_eq!(platform.sql(text(&made["connection"]["uri"]), state), "1|32|0");
+    assert_eq!(platform.get("/v1/check")["differences"], json!([]));
+}
