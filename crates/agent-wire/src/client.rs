@@ -214,6 +214,13 @@ impl Agent {
         }
     }
 
+    pub async fn log(&self, id: &EndpointId) -> Result<String, Error> {
+        match self.ask(Request::Log { id: id.clone() }).await? {
+            (Answer::Log(end), _) => Ok(end.text),
+            _ => Err(strange()),
+        }
+    }
+
     pub async fn create_tenant(&self, name: &str, postgres: Option<u32>) -> Result<(), Error> {
         self.tell(Request::CreateTenant { name: name.into(), postgres }).await
     }

@@ -26,8 +26,8 @@ pub use definition::{
     Access, Adoption, Definition, EndpointId, Gate, Ownership, PointInTime, Pool, PoolMode, Range, Restriction, Size, View,
 };
 pub use message::{
-    Admission, Answer, Code, Connections, Counts, Following, Keeps, Number, PinnedSession, PoolLimits, PoolState, Proxies,
-    ProxyCounts, Refusal, Report, Request, Run, Runs, State, Target,
+    Admission, Answer, Code, Connections, Counts, Following, Keeps, LogEnd, Number, PinnedSession, PoolLimits, PoolState,
+    Proxies, ProxyCounts, Refusal, Report, Request, Run, Runs, State, Target,
 };
 
 /// The superuser of every endpoint. It needs no password on the agent's connections, so the proxy lets no client use it.

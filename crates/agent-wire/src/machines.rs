@@ -131,6 +131,9 @@ pub enum Message {
     Catalog {
         id: EndpointId,
     },
+    Log {
+        id: EndpointId,
+    },
     /// Counts the transactions of clients that have begun at least this long ago.
     Transactions {
         id: EndpointId,

@@ -86,6 +86,10 @@ pub enum Request {
         name: String,
         postgres: u32,
     },
+    /// Asks for the end of an endpoint's log. This wakes nothing.
+    Log {
+        id: EndpointId,
+    },
     /// Asks for how long the endpoints have run.
     Runs,
     /// Deletes runs that have ended and are counted, durably.
@@ -135,6 +139,7 @@ pub enum Answer {
     PoolLimits(PoolLimits),
     Reports(Vec<Report>),
     Catalog(Catalog),
+    Log(LogEnd),
     Runs(Runs),
     Counts(Counts),
     Outages(Vec<String>),
@@ -338,6 +343,13 @@ pub enum State {
     Suspending,
     /// The last start failed. The next connection tries again.
     Failed,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LogEnd {
+    pub text: String,
+    /// The time of the last line, in seconds and nanoseconds since 1970.
+    pub written_at: (i64, i64),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]

@@ -43,6 +43,10 @@ impl Provisioner {
         self.with(record, |machine, endpoint| Ok(machine.specification(endpoint)))
     }
 
+    pub fn log_file(&self, record: &Record) -> Result<std::path::PathBuf> {
+        self.with(record, |machine, endpoint| Ok(machine.paths(endpoint).log))
+    }
+
     /// Gives the endpoint a token, and starts its supervisor as a child of this process. Returns at once.
     pub fn spawn(&self, record: &Record, begin: Begin) -> Result<Process> {
         self.with(record, |machine, endpoint| {

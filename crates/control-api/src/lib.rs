@@ -3,6 +3,7 @@
 //! An organisation has members, keys and projects. A project has branches, and a branch has endpoints, databases and roles. A request
 //! that changes a project is answered with an [`Operation`]. Requests refuse unknown fields, and clients must ignore unknown fields of answers.
 
+mod activity;
 mod audit;
 mod branch;
 mod catalog;
@@ -23,6 +24,7 @@ mod sql;
 mod usage;
 mod user;
 
+pub use activity::*;
 pub use audit::*;
 pub use branch::*;
 pub use catalog::*;

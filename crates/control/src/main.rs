@@ -31,6 +31,7 @@ mod operation;
 mod passwords;
 mod plain_text;
 mod postgres_settings;
+mod samples;
 mod schemas;
 mod script;
 mod sealing;

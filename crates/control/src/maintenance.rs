@@ -5,7 +5,7 @@ use crate::app::App;
 use crate::error::{Error, Result, found};
 use crate::operation::{Plan, worker};
 use crate::store::{Session, rows, schema};
-use crate::{backups, check, deadlines, definitions, deleted, fault, imports, plain_text, storage, usage};
+use crate::{backups, check, deadlines, definitions, deleted, fault, imports, plain_text, samples, storage, usage};
 use ironpage_control_api::{BranchState, OperationKind};
 use ironpage_telemetry::log::{self, Level};
 use ironpage_telemetry::notice::{self, Notice};
@@ -43,6 +43,7 @@ pub async fn run(app: &Arc<App>) -> Infallible {
                     never = follow_deadlines(app) => match never {},
                     never = keep_reconciled(app, is_reconciled) => match never {},
                     never = fault::of_usage(usage::keep_collecting(app)) => match never {},
+                    never = samples::keep_taking(app) => match never {},
                     never = tidy(app) => match never {},
                 }
             }
@@ -155,6 +156,7 @@ async fn tidy(app: &App) -> Infallible {
         let round = async {
             app.db().await?.script(&prune).await?;
             app.db().await?.script(accounts::PRUNING).await?;
+            app.db().await?.script(samples::PRUNING).await?;
             check::run(app).await
         };
         match round.await {

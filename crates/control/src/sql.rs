@@ -26,7 +26,7 @@ const LOOKS_MAX: usize = 100;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 const METRICS_PATIENCE: Duration = Duration::from_secs(5);
 /// Leaves out the administrator's sessions and database, which only the server uses.
-const METRICS: &str = "SELECT to_jsonb(sessions) || to_jsonb(sums) FROM ( \
+const METRICS: &str = "SELECT (to_jsonb(sessions) || to_jsonb(sums))::text FROM ( \
         SELECT to_char(pg_postmaster_start_time() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"') AS started_at, \
             count(*) AS connections, count(*) FILTER (WHERE state = 'active') AS active_connections \
         FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename <> current_user) sessions, ( \
@@ -41,12 +41,13 @@ pub async fn connect(agent: &Agent, id: &EndpointId) -> Result<Link> {
     log_in(agent.connect(id, Target::Postgres).await?, ADMINISTRATION_DATABASE, APPLICATION).await
 }
 
-/// `None` unless the endpoint runs.
-pub async fn metrics(agent: &Agent, id: &EndpointId) -> Result<Option<PostgresMetrics>> {
+/// Reads from a running endpoint without keeping it awake. `None` unless it runs.
+pub async fn observe<T>(app: &App, id: &EndpointId, read: impl AsyncFnOnce(&Postgres) -> Result<T>) -> Result<Option<T>> {
+    // Each look takes one of the endpoint's few connections for superusers.
+    let _one_at_a_time = app.metrics_locks.lock(id.as_str()).await;
     let ask = async {
-        let Ok(socket) = agent.connect(id, Target::RunningPostgres).await else { return Ok(None) };
-        let row = patiently(log_in(socket, ADMINISTRATION_DATABASE, OBSERVER).await?.client.query_one(METRICS, &[])).await?;
-        Ok(Some(serde_json::from_value(row.try_get(0).map_err(failed)?)?))
+        let Ok(socket) = app.agent.connect(id, Target::RunningPostgres).await else { return Ok(None) };
+        read(&Postgres(log_in(socket, ADMINISTRATION_DATABASE, OBSERVER).await?)).await.map(Some)
     };
     tokio::time::timeout(METRICS_PATIENCE, ask).await.map_err(|_| Error::unavailable("the endpoint does not answer"))?
 }
@@ -249,6 +250,15 @@ impl Postgres {
 
     async fn oid(&self, query: &str, parameters: Parameters<'_>) -> Result<Option<u32>> {
         patiently(self.0.client.query_opt(query, parameters)).await?.map(|row| row.try_get(0).map_err(failed)).transpose()
+    }
+
+    pub async fn metrics(&self) -> Result<PostgresMetrics> {
+        self.json(METRICS).await
+    }
+
+    /// The query's one value is JSON as text.
+    pub async fn json<T: serde::de::DeserializeOwned>(&self, query: &str) -> Result<T> {
+        Ok(serde_json::from_str(&self.texts(query, &[]).await?.concat())?)
     }
 
     /// The first column of each row.

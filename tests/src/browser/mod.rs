@@ -13,8 +13,9 @@ use std::time::{Duration, Instant};
 const PATIENCE: Duration = Duration::from_secs(60);
 /// More than any page has controls.
 const TABS_MAX: usize = 80;
-/// Finds the first visible control with a label.
-const FIND: &str = r"(label => [...document.querySelectorAll('a, button, input, select, textarea, summary')].find(it =>
+/// Finds the first visible control with a label. The SQL editor's is in a shadow root.
+const FIND: &str = r"(label => [...document.querySelectorAll('a, button, input, select, textarea, summary'),
+    ...document.querySelector('.editor')?.shadowRoot.querySelectorAll('[role=textbox]') ?? []].find(it =>
     it.checkVisibility() && (it.ariaLabel ?? (it.labels?.[0] ?? it).textContent).replace(/\s+/g, ' ').trim() == label))";
 
 static AXE: LazyLock<String> = LazyLock::new(|| {
@@ -203,7 +204,7 @@ impl Browser {
             return;
         }
         for _ in 0..TABS_MAX {
-            if self.eval(&format!("{control} == document.activeElement")) == true {
+            if self.eval(&format!("{control} == (document.activeElement.shadowRoot ?? document).activeElement")) == true {
                 return assert_ne!(self.eval("getComputedStyle(document.activeElement).outlineStyle"), "none", "{label}");
             }
             self.key("Tab", 9, 0);

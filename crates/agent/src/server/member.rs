@@ -160,6 +160,7 @@ impl Server {
                 events.merge(theirs);
                 Answer::Events(events.all())
             }
+            Message::Log { id } => Answer::Log(self.own_log(&id)?),
             Message::Runs => Answer::Runs(runs::list(&runs).map_err(refusal)?),
             Message::ForgetRuns { ids } => runs::forget(&runs, &ids).map(done).map_err(refusal)?,
         };

@@ -4,6 +4,7 @@ mod access;
 mod adoption;
 mod failover;
 mod following;
+mod logs;
 mod member;
 mod numbers;
 mod scheduling;
@@ -350,6 +351,7 @@ impl Server {
                 Answer::Reports(self.all().iter().filter(|it| it.life().is_confirmed).map(|endpoint| endpoint.report()).collect())
             }
             Request::Catalog { id } => Answer::Catalog(self.find(role, &id)?.catalog()?),
+            Request::Log { id } => Answer::Log(self.log_of_any(&id)?),
             Request::Counts => {
                 let proxy = lock(&self.proxy_counts).filter(|(_, came)| came.elapsed() < 3 * ProxyCounts::EVERY);
                 Answer::Counts(Counts { proxy: proxy.map(|(counts, _)| counts), ..*lock(&self.context.counts) })

@@ -52,6 +52,14 @@ impl Frame {
         (self.problem, self.typed) = (Some(error), form.clone());
     }
 
+    /// Shows an error above the page, so that the visitor can correct the choice that has caused it.
+    pub fn or_default<T: Default>(&mut self, result: Result<T, Error>) -> T {
+        result.unwrap_or_else(|error| {
+            self.problem.get_or_insert(error);
+            T::default()
+        })
+    }
+
     /// A field of the form whose `do` is `action`.
     pub fn field(&self, action: &'static str, name: &'static str, label: &'static str) -> Field {
         Field::new(action, name, label, Some(&self.typed).filter(|_| self.was_sent(action)))

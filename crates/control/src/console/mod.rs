@@ -9,6 +9,9 @@ mod cookie;
 mod field;
 mod frame;
 mod pages;
+mod plan;
+mod snippets;
+mod sql;
 mod text;
 mod visit;
 
@@ -34,6 +37,7 @@ pub fn router(api: Router) -> Router {
     Router::new()
         .route("/", get(organisations::home))
         .route("/assets/{name}", get(assets::serve))
+        .route("/ca.crt", get(branch::authority))
         .route("/sign-in", with_forms(sign_in::sign_in))
         .route("/sign-in/provider", get(sign_in::to_provider))
         .route(REDIRECT_PATH, get(sign_in::from_provider))
@@ -55,6 +59,10 @@ pub fn router(api: Router) -> Router {
         .route("/projects/{project}/settings", with_forms(project::settings))
         .route(BRANCH, with_forms(branch::overview))
         .route(&format!("{BRANCH}/sql"), with_forms(editor::editor))
+        .route(&format!("{BRANCH}/tables"), with_forms(tables::tables))
+        .route(&format!("{BRANCH}/queries"), with_forms(activity::queries))
+        .route(&format!("{BRANCH}/log"), get(activity::log))
+        .route(&format!("{BRANCH}/schema"), with_forms(schema::schema))
         .route(&format!("{BRANCH}/metrics"), get(metrics::metrics))
         .route(&format!("{BRANCH}/roles"), with_forms(catalog::catalog))
         .route(&format!("{BRANCH}/masking"), with_forms(masking::masking))

@@ -59,6 +59,15 @@ pub fn duration(seconds: impl Borrow<u64>) -> String {
         .unwrap_or("0 s".into())
 }
 
+pub fn milliseconds(milliseconds: impl Borrow<f64>) -> String {
+    match *milliseconds.borrow() {
+        time @ ..10.0 => format!("{time:.2} ms"),
+        time @ ..1000.0 => format!("{time:.0} ms"),
+        time @ ..60_000.0 => format!("{:.1} s", time / 1000.0),
+        time => duration((time / 1000.0) as u64),
+    }
+}
+
 /// In UTC. The page's script turns it into local time.
 #[derive(Template)]
 #[template(source = r#"<time datetime="{{ moment }}">{{ shown }}</time>"#, ext = "html")]

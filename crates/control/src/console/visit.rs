@@ -28,6 +28,10 @@ impl Fields {
         Fields(url::form_urlencoded::parse(bytes).map(|(name, value)| (name.into(), value.replace("\r\n", "\n"))).collect())
     }
 
+    pub fn with(&self, name: &str, value: &str) -> Fields {
+        Fields(self.0.clone().into_iter().chain([(name.into(), value.into())]).collect())
+    }
+
     /// As it was typed.
     pub fn raw(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
@@ -39,6 +43,26 @@ impl Fields {
 
     pub fn given(&self, name: &str) -> Option<&str> {
         Some(self.text(name)).filter(|text| !text.is_empty())
+    }
+
+    /// Like `given`, for a name that may begin or end with a space.
+    pub fn exact(&self, name: &str) -> Option<&str> {
+        Some(self.raw(name)).filter(|text| !text.is_empty())
+    }
+
+    /// This query with some changes, for a link. An empty value removes its parameter.
+    pub fn link(&self, changes: &[(&str, &str)]) -> String {
+        let all = BTreeMap::from_iter(
+            self.0.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain(changes.iter().copied()),
+        );
+        let kept = all.into_iter().filter(|(_, value)| !value.is_empty());
+        format!("?{}", url::form_urlencoded::Serializer::new(String::new()).extend_pairs(kept).finish())
+    }
+
+    /// Whether one of the texts has the query's `search` in it, in any case.
+    pub fn finds(&self, texts: &[&str]) -> bool {
+        let search = self.text("search").to_lowercase();
+        texts.iter().any(|text| text.to_lowercase().contains(&search))
     }
 
     pub fn is_checked(&self, name: &str) -> bool {

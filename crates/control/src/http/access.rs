@@ -44,13 +44,13 @@ pub fn need(action: &str) -> Option<Need> {
         "list_keys" | "create_key" | "delete_key" | "remove_member" => Need::Role(Viewer),
         "get_project" | "list_branches" | "get_branch" | "get_moment" | "list_deleted_branches" => Need::Role(Viewer),
         "list_endpoints" | "list_branch_endpoints" | "get_endpoint" | "get_endpoint_metrics" => Need::Role(Viewer),
-        "list_roles" | "get_role" | "list_databases" | "get_database" => Need::Role(Viewer),
+        "list_roles" | "get_role" | "list_databases" | "get_database" | "get_endpoint_samples" => Need::Role(Viewer),
 
         "create_project" | "create_branch" | "get_masking_rules" => Need::Role(Developer),
         "update_branch" | "delete_branch" | "reset_branch" | "restore_branch" | "get_connection" | "run_sql" => Need::Branch,
         "create_endpoint" | "update_endpoint" | "delete_endpoint" | "start_endpoint" | "stop_endpoint" => Need::Branch,
         "create_role" | "update_role" | "delete_role" | "create_database" | "update_database" | "delete_database" => Need::Branch,
-        "get_postgres_settings" | "update_postgres_settings" | "get_schema" => Need::Branch,
+        "get_postgres_settings" | "update_postgres_settings" | "get_schema" | "get_queries" | "get_endpoint_log" => Need::Branch,
 
         "update_project" | "delete_project" | "update_member" | "list_audit" | "update_masking_rules" => Need::Role(Admin),
         "undelete_project" | "purge_project" | "undelete_branch" | "purge_branch" => Need::Role(Admin),

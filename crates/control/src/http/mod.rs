@@ -7,6 +7,7 @@ mod document;
 mod gate;
 mod validation;
 
+mod activity;
 mod branches;
 mod connection;
 mod databases;
@@ -122,6 +123,9 @@ fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(sql::run_sql))
         .routes(routes!(sql::get_schema))
         .routes(routes!(sql::get_endpoint_metrics))
+        .routes(routes!(activity::get_queries))
+        .routes(routes!(activity::get_endpoint_log))
+        .routes(routes!(activity::get_endpoint_samples))
         .routes(routes!(sign_in::get_sign_in_ways))
         .routes(routes!(sign_in::sign_in))
         .routes(routes!(sign_in::inspect_link))

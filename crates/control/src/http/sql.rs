@@ -64,8 +64,7 @@ pub async fn get_schema(call: Call) -> Result<Json<Schema>> {
 #[utoipa::path(get, path = "/v1/projects/{project}/endpoints/{endpoint}/metrics", tag = "endpoints",
     responses((status = 200, description = "The metrics.", body = EndpointMetrics)))]
 pub async fn get_endpoint_metrics(call: Call) -> Result<Json<EndpointMetrics>> {
-    // Each look takes one of the endpoint's few connections for superusers.
-    let _one_at_a_time = call.app.metrics_locks.lock(call.named("endpoint")).await;
-    let postgres = sql::metrics(&call.app.agent, &definitions::agent_id(call.named("endpoint"))?).await?;
+    let postgres =
+        sql::observe(&call.app, &definitions::agent_id(call.named("endpoint"))?, async |it| it.metrics().await).await?;
     Ok(Json(EndpointMetrics { postgres }))
 }

@@ -28,3 +28,15 @@ FROM branches b JOIN projects p ON p.id = b.project_id
     LEFT JOIN branches parent ON parent.id = b.parent_id AND parent.deleted_at IS NULL;
 
 CREATE VIEW branch_states AS SELECT * FROM stored_branches WHERE deleted_at IS NULL AND project_deleted_at IS NULL;
+
+-- See samples.rs.
+CREATE TABLE samples (
+    endpoint_id text REFERENCES endpoints ON DELETE CASCADE,
+    at timestamptz DEFAULT now(),
+    cpu double precision NOT NULL,
+    memory_bytes bigint NOT NULL,
+    connections bigint NOT NULL,
+    blocks_hit bigint NOT NULL,
+    blocks_read bigint NOT NULL,
+    PRIMARY KEY (endpoint_id, at)
+);

@@ -119,6 +119,35 @@ fn neons_serverless_driver_works() {
     both(&platform.project("shop")).into_iter().for_each(|uri| check(platform, uri));
 }
 
+#[test]
+#[ignore = "installs clients from PyPI, npm and Debian"]
+fn the_programs_that_the_console_shows_connect() {
+    let platform = Platform::shared();
+    let project = platform.project_from(&json!({ "name": "snippets", "role": "o'\"$\\ :r", "database": "d'\"$\\ ?b" }));
+    let (cookie, dir) = (super::console::session_cookie(&platform.key), platform.cluster.dir.join("snippets"));
+    let get = |path: &str| platform.request("GET", path, &[("Cookie", &cookie)], "").body;
+    let page = get(project.branch_path.trim_start_matches("/v1"));
+    std::fs::create_dir(&dir).unwrap();
+    std::fs::write(dir.join("ca.crt"), get("/ca.crt")).unwrap();
+    let python = INSTALLED.join("venv/bin/python");
+    for (id, file, command) in [
+        ("psql", "main.sh", &["sh"][..]),
+        ("python", "main.py", &[python.to_str().unwrap()]),
+        ("node", "main.js", &["node"]),
+        ("java", "Main.java", &["java", "-cp", "/usr/share/java/postgresql.jar"]),
+        ("go", "main.go", &["/usr/bin/go", "run"]),
+    ] {
+        let html = page.split_once(&format!("id=\"snippet-{id}\">")).unwrap().1.split_once("</pre>").unwrap().0;
+        let program =
+            "\"'<>&".chars().fold(html.to_string(), |text, it| text.replace(&format!("&#{};", it as u8), &it.to_string()));
+        std::fs::write(dir.join(file), program).unwrap();
+        let mut client = client(command[0], "");
+        client.env("NODE_PATH", INSTALLED.join("node_modules")).env("GOCACHE", INSTALLED.join("go-cache"));
+        client.envs([("GO111MODULE", "off"), ("GOPATH", "/usr/share/gocode")]).current_dir(&dir);
+        assert!(run(client.args(&command[1..]).arg(file)).contains("PostgreSQL 1"), "{id}");
+    }
+}
+
 /// Runs a script with the key of a new organisation.
 fn with_neons_api(platform: &Platform, script: &str, name: &str) {
     let (mut node, organisation) = (node(platform, ""), platform.organisation(name));

@@ -3,13 +3,14 @@
 use super::catalog::Catalog;
 use super::places;
 use crate::console::frame::{Frame, Page};
-use crate::console::text;
 use crate::console::visit::Fields;
 use crate::console::visit::{Done, Visit, unknown_form};
+use crate::console::{snippets, text};
 use crate::error::{Error, Result, quoted};
 use askama::Template;
-use axum::http::Method;
-use ironpage_control_api::{Branch, Code, Connection, Endpoint, EndpointKind, EndpointState, Origin, Project};
+use axum::http::{Method, header};
+use axum::response::IntoResponse;
+use ironpage_control_api::{Branch, Code, Connection, Endpoint, EndpointKind, EndpointState, Moment, Origin, Project, Server};
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use serde_json::{Value, json};
@@ -24,6 +25,7 @@ pub async fn overview(visit: Visit) -> Page {
         connection: Option<std::result::Result<Connection, String>>,
         catalog: Option<Catalog>,
         chosen: (String, String),
+        has_own_authority: bool,
     }
     let ((mut f, branch, path), api) = (places::branch(&visit).await?, &visit.api);
     let work = async {
@@ -51,7 +53,18 @@ pub async fn overview(visit: Visit) -> Page {
     }
     let chosen = connection.iter().flatten().map(|it| (it.role.clone(), it.database.clone())).next().unwrap_or_default();
     let endpoints = api.list(&format!("{path}/endpoints"), "endpoints").await?;
-    f.show(Shown { f: &f, branch: &branch, endpoints, connection, catalog, chosen })
+    let has_own_authority = api.get::<Server>("/server").await?.certificate_authority.is_some();
+    f.show(Shown { f: &f, branch: &branch, endpoints, connection, catalog, chosen, has_own_authority })
+}
+
+/// The CA of the proxy's certificate, as a file.
+pub async fn authority(visit: Visit) -> Page {
+    visit.frame("").await?;
+    let pem = visit.api.get::<Server>("/server").await?.certificate_authority;
+    let pem = pem.ok_or_else(|| Error::not_found("the proxy's certificate is not from this server's CA"))?;
+    let headers =
+        [(header::CONTENT_TYPE, "application/x-pem-file"), (header::CONTENT_DISPOSITION, "attachment; filename=\"ca.crt\"")];
+    Ok((headers, pem).into_response())
 }
 
 /// Adds the warnings in an answer of the API.
@@ -72,18 +85,16 @@ pub async fn restore(visit: Visit) -> Page {
         f: &'a Frame,
         branch: &'a Branch,
         window: String,
+        review: Option<Review>,
     }
     let ((mut f, branch, path), api, form) = (places::branch(&visit).await?, &visit.api, &visit.form);
     let work = async {
         match visit.action() {
             "restore" => {
-                let mut moment = json!({ "at_time": time(form)?, "at_lsn": form.given("lsn") });
+                let mut moment = json!({ "at_time": form.given("at_time"), "at_lsn": form.given("lsn") });
                 if branch.protected {
                     form.confirms(&branch.name)?;
                     moment["confirm"] = branch.name.clone().into();
-                }
-                if moment["at_time"].is_null() && moment["at_lsn"].is_null() {
-                    return Err(Error::new(Code::Invalid, "give a time or an LSN"));
                 }
                 let done = api.operate(Method::POST, &format!("{path}/restore"), moment).await?;
                 let backup = done["backup"]["name"].as_str().unwrap_or_default();
@@ -99,9 +110,42 @@ pub async fn restore(visit: Visit) -> Page {
             _ => unknown_form(),
         }
     };
-    visit.act(&mut f, work).await?;
+    if visit.action() != "review" {
+        visit.act(&mut f, work).await?;
+    }
+    let mut review = None;
+    if matches!(visit.action(), "review" | "restore") {
+        (review, f.typed) = (f.or_default(Review::of(&visit, &path).await.map(Some)), form.clone());
+    }
     let project: Project = api.get(&format!("/projects/{}", branch.project_id)).await?;
-    f.show(Shown { f: &f, branch: &branch, window: text::duration(u64::from(project.history_seconds)) })
+    f.show(Shown { f: &f, branch: &branch, window: text::duration(u64::from(project.history_seconds)), review })
+}
+
+/// The point in time that the visitor has to confirm. It was given either as `time` or as `lsn`.
+struct Review {
+    time: Option<String>,
+    lsn: Option<String>,
+    moment: Moment,
+}
+
+impl Review {
+    async fn of(visit: &Visit, path: &str) -> Result<Review> {
+        let form = &visit.form;
+        let (time, lsn) = (time(form)?.or(form.given("at_time").map(String::from)), form.given("lsn").map(String::from));
+        let point = match (&time, &lsn) {
+            (Some(time), None) => format!("time={}", text::escaped(time)),
+            (None, Some(lsn)) => format!("lsn={}", text::escaped(lsn)),
+            _ => return Err(Error::new(Code::Invalid, "give either a time or an LSN")),
+        };
+        let moment = match (visit.api.get(&format!("{path}/moment?{point}")).await, &lsn) {
+            // The history may have no commit up to there. The restore itself checks the LSN.
+            (Err(Error { code: Code::OutOfRange | Code::NotFound, .. }), Some(lsn)) => {
+                Moment { lsn: lsn.clone(), committed_at: None }
+            }
+            (moment, _) => moment?,
+        };
+        Ok(Review { time, lsn, moment })
+    }
 }
 
 /// The field `time` has no zone. The page's script sends the browser's offset for that date, and labels the field accordingly.

@@ -3,15 +3,25 @@
 use super::catalog::Catalog;
 use super::places;
 use crate::console::frame::{Frame, Page};
+use crate::console::plan::{self, Plan};
+use crate::console::sql::Database;
 use crate::console::text;
 use crate::console::visit::Visit;
 use askama::Template;
-use axum::http::Method;
-use ironpage_control_api::ScriptResult;
-use serde_json::json;
+use axum::Json;
+use axum::response::IntoResponse;
+use ironpage_control_api::{Script, ScriptResult, StatementResult};
+use serde_json::{Value, json};
 
 /// Characters of a long line that are shown before an error.
 const BEFORE_MARK_MAX: usize = 30;
+
+/// The names for completion: `{schema: {table: [column]}}`.
+const NAMES: &str = "SELECT coalesce(pg_catalog.json_object_agg(nspname, tables), '{}') FROM ( \
+    SELECT nspname, pg_catalog.json_object_agg(relname, ARRAY(SELECT attname FROM pg_catalog.pg_attribute \
+        WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum)) AS tables \
+    FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace \
+    WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname !~ '^pg_' AND nspname <> 'information_schema' GROUP BY nspname) schemas";
 
 pub async fn editor(visit: Visit) -> Page {
     #[derive(Template)]
@@ -20,25 +30,46 @@ pub async fn editor(visit: Visit) -> Page {
         f: &'a Frame,
         catalog: Catalog,
         answer: Option<ScriptResult>,
+        plan: Option<Plan>,
         place: Option<String>,
         failure: Option<String>,
     }
     let ((mut f, _, path), form) = (places::branch(&visit).await?, &visit.form);
-    let (mut answer, mut failure) = (None::<ScriptResult>, None);
-    if visit.action() == "run" {
-        let [role, database, password] =
-            ["role", "database", "password"].map(|name| Some(form.raw(name)).filter(|it| !it.is_empty()));
-        let script = json!({ "sql": form.raw("sql"), "role": role, "database": database, "password": password });
-        match visit.api.send(Method::POST, &format!("{path}/sql"), script).await {
-            Ok(result) => answer = Some(result),
+    let [role, database, password] = ["role", "database", "password"].map(|name| form.exact(name).map(String::from));
+    let database =
+        Database { api: &visit.api, branch_path: &path, login: Script { role, database, password, sql: String::new() } };
+    let (mut answer, mut plan, mut place, mut failure) = (None, None, None, None);
+    match visit.action() {
+        "names" => return Ok(Json(database.read::<Value>(NAMES).await?.pop()).into_response()),
+        "run" => match database.run(form.raw("sql").into()).await {
+            Ok(result) => {
+                place = result.error.as_ref().and_then(|error| pointed_at(form.raw("sql"), error.position? as usize));
+                answer = Some(result);
+            }
             Err(error) => failure = Some(text::sentence(&error.message)),
-        }
-        f.typed = form.clone();
+        },
+        action @ ("explain" | "analyze") => match database.run(plan::script(form.raw("sql"), action == "analyze")).await {
+            Ok(mut result) => {
+                plan = std::mem::take(&mut result.results).iter().find_map(|it| Plan::read(it.rows.first()?.first()?.as_ref()?));
+                let advice = "Postgres has no plan that can be shown here. Select one statement, without the word EXPLAIN.";
+                failure = plan.is_none().then(|| advice.into());
+                answer = Some(result);
+            }
+            Err(error) => failure = Some(text::sentence(&error.message)),
+        },
+        _ => {}
     }
-    let place = answer.as_ref().and_then(|answer| pointed_at(form.raw("sql"), answer.error.as_ref()?.position? as usize));
+    if !visit.action().is_empty() {
+        f.typed = form.with("do", "run");
+    }
     // The statements have run, so their results are shown even without a catalog.
     let catalog = Catalog::read(&visit.api, &path).await.unwrap_or_default();
-    f.show(Shown { f: &f, catalog, answer, place, failure })
+    f.show(Shown { f: &f, catalog, answer, plan, place, failure })
+}
+
+/// The browser exports this, because the page's table has lost the carriage returns.
+fn as_json(result: &StatementResult) -> String {
+    json!({ "columns": result.columns, "rows": result.rows }).to_string()
 }
 
 /// The line of an error, with a mark under its character. `position` counts from 1.

@@ -4,7 +4,7 @@ use super::places;
 use crate::console::chart::{self, Chart};
 use crate::console::frame::{Frame, Page};
 use crate::console::text;
-use crate::console::visit::Visit;
+use crate::console::visit::{Fields, Visit};
 use askama::Template;
 use ironpage_control_api::{Branch, Endpoint, EndpointMetrics, PostgresMetrics};
 use jiff::{SignedDuration, Timestamp};
@@ -15,18 +15,24 @@ pub async fn metrics(visit: Visit) -> Page {
     struct Shown<'a> {
         f: &'a Frame,
         branch: &'a Branch,
-        charts: Vec<Chart>,
+        query: &'a Fields,
+        endpoints: Vec<(String, String)>,
+        load: Vec<Chart>,
+        usage: Vec<Chart>,
         running: Option<(Endpoint, PostgresMetrics)>,
     }
-    let ((f, branch, _), api, mut running) = (places::branch(&visit).await?, &visit.api, None);
-    if let Some(id) = &branch.endpoint_id {
-        let path = format!("/projects/{}/endpoints/{id}", branch.project_id);
-        running = Some(api.get(&path).await?).zip(api.get::<EndpointMetrics>(&format!("{path}/metrics")).await?.postgres);
+    let ((f, branch, path), api, mut running, mut load) = (places::branch(&visit).await?, &visit.api, None, Vec::new());
+    let endpoints: Vec<Endpoint> = api.list(&format!("{path}/endpoints"), "endpoints").await?;
+    if let Some(endpoint) = places::chosen_endpoint(&visit, &endpoints) {
+        let (path, hours) = (format!("/projects/{}/endpoints/{}", branch.project_id, endpoint.id), visit.query.number("hours")?);
+        running = Some(endpoint.clone()).zip(api.get::<EndpointMetrics>(&format!("{path}/metrics")).await?.postgres);
+        load = chart::of_samples(&api.get(&format!("{path}/samples?hours={}", hours.unwrap_or(1u32))).await?);
     }
     let (project, from) = (&branch.project_id, Timestamp::now() - SignedDuration::from_hours(23));
     let hours =
         api.list(&format!("/projects/{project}/usage?branch={}&step=hour&by=total&from={from:.0}", branch.id), "usage").await?;
-    f.show(Shown { f: &f, branch: &branch, running, charts: chart::all(&hours, "%H:%M UTC") })
+    let (endpoints, usage) = (places::endpoint_choices(&endpoints), chart::of_usage(&hours, "%b %-d %H:%M"));
+    f.show(Shown { f: &f, branch: &branch, query: &visit.query, endpoints, load, usage, running })
 }
 
 fn hit_rate(metrics: &PostgresMetrics) -> String {

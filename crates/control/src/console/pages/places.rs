@@ -5,7 +5,7 @@
 use crate::console::frame::{Frame, Refusal};
 use crate::console::text;
 use crate::console::visit::Visit;
-use ironpage_control_api::{Branch, MemberRole, Organisation, Origin, Project, Quotas};
+use ironpage_control_api::{Branch, Endpoint, EndpointKind, MemberRole, Organisation, Origin, Project, Quotas};
 
 pub async fn server(visit: &Visit) -> Result<Frame, Refusal> {
     let tabs =
@@ -49,7 +49,11 @@ pub async fn branch(visit: &Visit) -> Result<(Frame, Branch, String), Refusal> {
     let tabs = [
         ("Overview", ""),
         ("SQL", "/sql"),
+        ("Tables", "/tables"),
+        ("Queries", "/queries"),
+        ("Log", "/log"),
         ("Metrics", "/metrics"),
+        ("Schema diff", "/schema"),
         ("Roles and databases", "/roles"),
         ("Masking", "/masking"),
         ("Restore", "/restore"),
@@ -57,12 +61,23 @@ pub async fn branch(visit: &Visit) -> Result<(Frame, Branch, String), Refusal> {
     ];
     let is_followed = branch.origin == Some(Origin::Follow);
     let is_offered = |(label, _): &(&str, &str)| match *label {
-        "SQL" | "Restore" => f.is_developer() && !is_followed,
-        "Masking" | "Settings" => f.is_developer(),
+        "SQL" | "Tables" | "Queries" | "Log" | "Restore" => f.is_developer() && !is_followed,
+        "Schema diff" | "Masking" | "Settings" => f.is_developer(),
         _ => true,
     };
     f.tabs = below(&path, tabs.into_iter().filter(is_offered));
     Ok((f, branch, path))
+}
+
+/// The endpoint that the query names, or else the read-write one, or else the first.
+pub fn chosen_endpoint<'a>(visit: &Visit, all: &'a [Endpoint]) -> Option<&'a Endpoint> {
+    all.iter().min_by_key(|it| (it.id != visit.query.text("endpoint"), it.kind != EndpointKind::ReadWrite))
+}
+
+/// The first is the default of [`chosen_endpoint`].
+pub fn endpoint_choices(all: &[Endpoint]) -> Vec<(String, String)> {
+    let (writer, others): (Vec<_>, Vec<_>) = all.iter().partition(|it| it.kind == EndpointKind::ReadWrite);
+    writer.iter().chain(&others).map(|it| (it.id.clone(), format!("{}, {}", it.id, text::word(it.kind)))).collect()
 }
 
 /// Adds what the quotas of this organisation or project have to say. A page is useful without that.

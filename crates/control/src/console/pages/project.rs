@@ -4,11 +4,12 @@ use super::places;
 use super::tree;
 use crate::console::frame::{Frame, Page};
 use crate::console::text;
-use crate::console::visit::{Done, Visit, unknown_form};
+use crate::console::visit::{Done, Fields, Visit, unknown_form};
 use askama::Template;
 use axum::http::Method;
 use ironpage_control_api::{Branch, BranchState, Data, DeletedBranch, Endpoint, Origin, Project};
 use serde_json::{Value, json};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 struct Node {
@@ -24,6 +25,8 @@ pub async fn branches(visit: Visit) -> Page {
     struct Shown<'a> {
         f: &'a Frame,
         project: &'a Project,
+        query: &'a Fields,
+        total: usize,
         nodes: Vec<Node>,
         deleted: Vec<DeletedBranch>,
         parents: Vec<(String, String)>,
@@ -57,17 +60,33 @@ pub async fn branches(visit: Visit) -> Page {
         };
         Node { branch, state, place }
     };
-    let links: Vec<_> = all.iter().map(|branch| (branch.id.as_str(), branch.parent_id.as_deref())).collect();
-    let deleted = api.list(&deleted, "branches").await?;
-    let (nodes, parent) = (tree::arrange(&links).into_iter().map(node).collect(), visit.query.given("parent"));
+    let (deleted, parent) = (api.list(&deleted, "branches").await?, visit.query.given("parent"));
+    let nodes = arrange(&all, &visit.query).into_iter().map(node).collect();
     f.show(Shown {
         f: &f,
         project: &project,
+        query: &visit.query,
+        total: all.len(),
         nodes,
         deleted,
         parents: choices(&all),
         parent: parent.unwrap_or(&project.default_branch_id),
     })
+}
+
+/// A tree, or a flat list if the visitor searches or sorts.
+fn arrange(all: &[Branch], query: &Fields) -> Vec<tree::Place> {
+    let is_flat = query.given("search").is_some() || query.given("sort").is_some();
+    let links: Vec<_> = all.iter().map(|branch| (branch.id.as_str(), branch.parent_id.as_deref().filter(|_| !is_flat))).collect();
+    let mut places = tree::arrange(&links);
+    places.retain(|place| query.finds(&[&all[place.index].name, &all[place.index].id]));
+    match query.text("sort") {
+        "name" => places.sort_by_key(|place| all[place.index].name.to_lowercase()),
+        "newest" => places.sort_by_key(|place| Reverse(place.index)),
+        "size" => places.sort_by_key(|place| Reverse(all[place.index].storage.as_ref().map(|storage| storage.logical_bytes))),
+        _ => {}
+    }
+    places
 }
 
 pub async fn settings(visit: Visit) -> Page {

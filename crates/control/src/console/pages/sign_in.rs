@@ -7,6 +7,7 @@ use crate::console::visit::{Done, Visit, own_path, redirect};
 use crate::error::{Error, quoted};
 use askama::Template;
 use axum::http::Method;
+use axum::response::IntoResponse;
 use axum::response::Response;
 use ironpage_control_api::{Attempt, Code, LinkKind, LinkPurpose, Me, Membership, SignInWays, SignedIn};
 use serde_json::{Value, json};
@@ -33,7 +34,8 @@ pub async fn sign_in(visit: Visit) -> Page {
 pub async fn sign_out(visit: Visit) -> Page {
     match visit.api.send::<Value>(Method::DELETE, "/me/session", Value::Null).await {
         Err(error) if error.code != Code::Unauthorized => Err(error.into()),
-        _ => Ok(Cookie::Session.clear(redirect("/sign-in"))),
+        // The editor's text and history are in the browser's storage.
+        _ => Ok(([("clear-site-data", "\"storage\"")], Cookie::Session.clear(redirect("/sign-in"))).into_response()),
     }
 }
 

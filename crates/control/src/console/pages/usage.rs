@@ -31,6 +31,7 @@ async fn show(visit: &Visit, mut f: Frame, path: &str) -> Page {
     struct Shown<'a> {
         f: &'a Frame,
         path: &'a str,
+        query: &'a Fields,
         month: Month,
         branches: Vec<Usage>,
         charts: Vec<Chart>,
@@ -51,8 +52,19 @@ async fn show(visit: &Visit, mut f: Frame, path: &str) -> Page {
     f.warnings
         .extend(warnings.iter().chain(quotas.iter().flat_map(|quota| &quota.message)).map(|warning| text::sentence(warning)));
     let usage = format!("{path}/usage?from={}T00:00:00Z&to={}T00:00:00Z", month.first, month.next);
-    let branches = api.list(&format!("{usage}&step=month"), "usage").await?;
-    let charts = chart::all(&api.list(&format!("{usage}&by=total"), "usage").await?, "%b %-d");
+    let mut branches: Vec<Usage> = api.list(&format!("{usage}&step=month"), "usage").await?;
+    branches.retain(|it| visit.query.finds(&[&it.project, &it.branch].map(|name| name.as_deref().unwrap_or_default())));
+    branches.sort_by_key(|it| (it.project.clone(), it.branch.clone()));
+    branches.sort_by_key(|it| {
+        std::cmp::Reverse(match visit.query.text("sort") {
+            "compute" => it.compute_seconds,
+            "wal" => it.wal_bytes,
+            "data" => it.data_bytes,
+            "history" => it.history_bytes,
+            _ => 0,
+        })
+    });
+    let charts = chart::of_usage(&api.list(&format!("{usage}&by=total"), "usage").await?, "%b %-d");
     let mut statement = None;
     if f.is_admin() && path.starts_with("/organisations") {
         statement = Some(
@@ -62,7 +74,7 @@ async fn show(visit: &Visit, mut f: Frame, path: &str) -> Page {
     let grace_hours = f64::from(grace_seconds) / 3600.0;
     let largest =
         (max_cpu.map(|cpu| cpu.to_string()).unwrap_or_default(), max_memory_mib.map(|mib| mib.to_string()).unwrap_or_default());
-    f.show(Shown { f: &f, path, month, branches, charts, quotas, grace_hours, largest, statement })
+    f.show(Shown { f: &f, path, query: &visit.query, month, branches, charts, quotas, grace_hours, largest, statement })
 }
 
 /// The API's answer, as a file.

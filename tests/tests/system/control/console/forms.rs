@@ -42,6 +42,9 @@ fn an_admin_stops_starts_and_restores_a_branch_and_manages_members_and_keys() {
 
     browser.go("Restore");
     browser.choose("Time (Asia/Kabul)", &moment);
+    browser.go("Review the restore");
+    browser.shows(&moment.replace('T', " "));
+    assert!(platform.try_sql(&project.uri, "table t").is_err());
     browser.go("Restore the branch");
     browser.shows("Its state from before is in the branch main-before-");
     assert_eq!(platform.sql(&project.uri, "table t"), "kept");

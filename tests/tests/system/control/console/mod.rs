@@ -4,6 +4,7 @@ mod first_steps;
 mod forms;
 mod pages;
 mod requests;
+mod work;
 
 use super::MINUTE;
 use ironpage_tests::Platform;
@@ -18,6 +19,11 @@ fn origin(platform: &Platform) -> String {
 
 fn browser(platform: &Platform, name: &str, hands: Hands) -> Browser {
     Browser::start(&platform.cluster.dir.join(format!("browser-{name}")), hands)
+}
+
+pub fn session_cookie(token: &str) -> String {
+    use base64::Engine;
+    format!("__Host-ironpage-session={}", base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(json!(token).to_string()))
 }
 
 /// Signs up with an invitation.

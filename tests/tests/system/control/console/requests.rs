@@ -3,11 +3,6 @@
 use super::*;
 use ironpage_tests::platform::escaped;
 
-fn session_cookie(token: &str) -> String {
-    use base64::Engine;
-    format!("__Host-ironpage-session={}", base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(json!(token).to_string()))
-}
-
 #[test]
 fn other_sites_cannot_use_a_session_and_links_lead_nowhere_else() {
     let platform = Platform::shared();
