@@ -55,6 +55,8 @@ ironpage project undelete-period 3650d
 shop branch create staging --from dev --protect
 shop branch set staging --unprotect
 shop branch delete staging
+shop mask set t branch --with value --value hidden --branch dev
+shop branch create masked --from dev
 ironpage project create blog --history 3650d
 ironpage --project blog psql -- -qc "create table t as select 'blog' as branch"
 ironpage project delete blog --recursive

@@ -65,6 +65,13 @@ fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_opera
                 );
             }
         }
+        if note.ends_with("control-2027-01-04-masking.txt") {
+            platform.must("POST", "/v1/projects/shop/branches", &json!({ "name": "again", "parent": "dev" }));
+            for branch in ["masked", "again"] {
+                let uri = platform.get(&format!("/v1/projects/shop/branches/{branch}/connection"))["uri"].clone();
+                assert_eq!(platform.sql(text(&uri), "table t"), "hidden");
+            }
+        }
         // This release had no meter. Its layers count from the upgrade on, and the megabytes of WAL that it wrote do not.
         if note.ends_with("control-2026-12-26.txt") {
             let usage = &platform.get("/v1/projects/shop/usage?branch=main&step=month")["usage"][0];
