@@ -92,6 +92,9 @@ pub struct Replica {
     pub lag_ms: u64,
     /// With `hot_standby_feedback`: the oldest transaction that its snapshots take for running, with the epoch.
     pub xmin: Option<u64>,
+    /// Its last report is some seconds old. The lag is then the most that it can be.
+    #[serde(default)]
+    pub silent: bool,
 }
 
 /// The body with which a replica renews its lease. The fields are those of [`Replica`].

@@ -39,12 +39,14 @@ impl Timeline {
         let (mut replicas, head) = (self.replicas.borrow_mut(), self.store.last_record_lsn());
         replicas.leases.retain(|_, (renewed, _)| renewed.elapsed() < LEASE);
         let present = |(renewed, replica): &(Instant, Replica)| match head.since(replica.applied_lsn) {
-            lag_bytes @ 1.. if renewed.elapsed() > SILENCE_MAX => Replica {
+            _ if renewed.elapsed() <= SILENCE_MAX => replica.clone(),
+            0 => Replica { silent: true, ..replica.clone() },
+            lag_bytes => Replica {
                 lag_bytes,
                 lag_ms: replica.lag_ms.saturating_add(renewed.elapsed().as_millis() as u64),
+                silent: true,
                 ..replica.clone()
             },
-            _ => replica.clone(),
         };
         replicas.leases.values().map(present).collect()
     }
@@ -80,7 +82,8 @@ impl Timeline {
             });
         }
         let is_oldest = xmin.is_some_and(|xmin| self.oldest_xmin().is_none_or(|oldest| xmin < oldest));
-        let replica = Replica { name: name.into(), applied_lsn, lag_bytes: lag_bytes.max(head.since(applied_lsn)), lag_ms, xmin };
+        let lag_bytes = lag_bytes.max(head.since(applied_lsn));
+        let replica = Replica { name: name.into(), applied_lsn, lag_bytes, lag_ms, xmin, silent: false };
         self.replicas.borrow_mut().leases.insert(name.into(), (now(), replica));
         if is_oldest && let Some(heeded_at) = self.second_poll().await {
             // If the WAL is late, the replica at worst cancels a query.
@@ -139,6 +142,10 @@ mod tests {
             }));
             timeline.renew_replica("b", report(Some(700))).await.unwrap();
             assert!((200..300).contains(&began.elapsed().as_millis()));
+            let silent = || Vec::from_iter(timeline.replicas().into_iter().map(|replica| replica.silent));
+            assert_eq!(silent(), [false; 2]);
+            sleep(SILENCE_MAX).await;
+            assert_eq!(silent(), [true; 2]);
             sleep(LEASE).await;
             assert_eq!((timeline.needed_by_replicas(), timeline.feedback(head)), (Lsn::MAX, Feedback::NO_REPLICA));
         });

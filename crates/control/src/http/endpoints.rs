@@ -237,13 +237,13 @@ pub async fn shown(app: &App, row: rows::Endpoint) -> Endpoint {
     endpoint
 }
 
-/// The endpoints belong to one project. Their lags stay unknown if the storage does not answer.
+/// The endpoints belong to one project. Their lags stay unknown if the storage does not answer, or they do not report to it.
 async fn add_lags(app: &App, endpoints: &mut [Endpoint]) {
     let Some(running) = endpoints.iter().find(|it| it.kind == EndpointKind::Replica && it.state == EndpointState::Running) else {
         return;
     };
     let Ok(Ok(branches)) = tokio::time::timeout(REPORT_TIME, storage::branches(app, &running.project_id)).await else { return };
-    for replica in branches.into_iter().flat_map(|branch| branch.replicas) {
+    for replica in branches.into_iter().flat_map(|branch| branch.replicas).filter(|replica| !replica.silent) {
         if let Some(endpoint) = endpoints.iter_mut().find(|it| it.id == replica.name && it.state == EndpointState::Running) {
             let applied_lsn = replica.applied_lsn.to_string();
             endpoint.lag = Some(ReplicaLag { applied_lsn, bytes: replica.lag_bytes, milliseconds: replica.lag_ms });

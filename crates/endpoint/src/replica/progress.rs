@@ -65,11 +65,13 @@ impl Progress {
 
     pub(super) fn note_committed(&self, lsn: Lsn) {
         let known = &mut *self.known();
-        known.heard_at = Instant::now();
+        let before = std::mem::replace(&mut known.heard_at, Instant::now());
+        // WAL that comes to light after a silence may be as old as that.
+        let since = if before.elapsed() > SILENCE_MAX { before } else { known.heard_at };
         let is_full = known.marks.len() == MARKS_MAX;
         match known.marks.back_mut() {
             Some((last, since)) if lsn <= *last || since.elapsed() < MARK_EVERY || is_full => *last = lsn.max(*last),
-            _ if lsn > known.applied => known.marks.push_back((lsn, Instant::now())),
+            _ if lsn > known.applied => known.marks.push_back((lsn, since)),
             _ => {}
         }
     }
@@ -146,5 +148,21 @@ impl Progress {
         let Lag { bytes, time } = self.lag();
         let known = self.known();
         ReplicaReport { applied_lsn: known.applied, lag_bytes: bytes, lag_ms: time.as_millis() as u64, xmin: known.xmin }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn news_of_wal_after_a_silence_does_not_reset_the_lag() {
+        let (progress, silence) = (Progress::new(Lsn(8), None), 2 * SILENCE_MAX);
+        progress.known().heard_at -= silence;
+        progress.note_committed(Lsn(16));
+        assert!(progress.lag().time >= silence);
+        progress.note_sent(Lsn(16));
+        progress.note_applied(Lsn(16));
+        assert_eq!(progress.lag(), Lag::default());
     }
 }
