@@ -56,7 +56,8 @@ pub fn of(machine: &Machine, registry: &Registry, entry: &Entry) -> Result<Clust
     let is_out_of_reach = |address: &SocketAddr| address.ip().is_loopback() && !entry.relay.ip().is_loopback();
     match storage.find(is_out_of_reach).filter(|_| entry.roles.contains(&Role::Compute) && !machine.is_new) {
         Some(address) => Err(Error::Refused(format!(
-            "endpoints on machine {} could not reach the storage, which listens at {address}. See docs/operations/servers.md",
+            "endpoints on machine {} could not reach the storage, which listens at {address}. In a cluster from \
+             `ironpage init`, it can listen at another address: see docs/operations/servers.md",
             entry.name
         ))),
         None => Ok(settings),
