@@ -6,6 +6,11 @@ use axum::http::Method;
 use ironpage_control_api::{Script, ScriptResult, StatementResult};
 use serde::de::DeserializeOwned;
 
+/// With other settings, the text of a float or a time can stand for another value, and so a key for another row.
+const EXACT_OUTPUT: &str = "SET LOCAL extra_float_digits = 3; SET LOCAL DateStyle = ISO";
+/// With these, unsorted rows would come in another order for each page.
+const STABLE_ORDER: &str = "SET LOCAL synchronize_seqscans = off; SET LOCAL max_parallel_workers_per_gather = 0";
+
 pub struct Database<'a> {
     pub api: &'a Api,
     pub branch_path: &'a str,
@@ -32,7 +37,7 @@ impl Database<'_> {
 
     /// The query's one column is JSON. It cannot write, because a link from any site can make a browser ask for a page.
     pub async fn read<T: DeserializeOwned>(&self, query: &str) -> Result<Vec<T>> {
-        let result = self.change(format!("SET TRANSACTION READ ONLY; {query}")).await?;
+        let result = self.change(format!("SET TRANSACTION READ ONLY; {EXACT_OUTPUT}; {STABLE_ORDER}; {query}")).await?;
         if (result.rows.len() as u64) < result.row_count {
             return Err(Error::conflict("the rows are too large for a page. Use the SQL editor"));
         }

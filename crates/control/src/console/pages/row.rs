@@ -31,6 +31,8 @@ struct Input<'a> {
     is_null: bool,
     /// The fingerprint of the value that the form began with. `None` if it cannot be changed.
     was: Option<String>,
+    /// Whether that value's lines end with CR LF. A form does not keep this.
+    has_crlf: bool,
 }
 
 pub async fn row(visit: &Visit, mut f: Frame, database: &Database<'_>, table: &Table, key: &str) -> Page {
@@ -49,7 +51,10 @@ pub async fn row(visit: &Visit, mut f: Frame, database: &Database<'_>, table: &T
     let work = async {
         let (statement, said) = statement(table, condition.as_deref(), &visit.form)?;
         match database.change(statement).await?.row_count {
-            0 if condition.is_some() => Err(Error::conflict("somebody has changed or deleted the row meanwhile. Open it again")),
+            0 if condition.is_some() => Err(Error::conflict(
+                "somebody has changed or deleted the row meanwhile, so open it again. Or a policy or a trigger has prevented this",
+            )),
+            0 => Err(Error::conflict("Postgres counts no new row, so a trigger or a rule has dropped it or put it elsewhere")),
             _ => Ok(Done::saying(said).at(back.clone())),
         }
     };
@@ -80,12 +85,14 @@ pub async fn row(visit: &Visit, mut f: Frame, database: &Database<'_>, table: &T
 }
 
 fn condition(table: &Table, key: &str) -> Result<String> {
-    let (columns, values) = (table.key(), serde_json::from_str::<Vec<String>>(key).unwrap_or_default());
+    let columns = Vec::from_iter(table.columns.iter().filter(|column| column.is_key));
+    let values = serde_json::from_str::<Vec<String>>(key).unwrap_or_default();
     if columns.is_empty() || columns.len() != values.len() {
         return Err(Error::not_found("the address does not have the table's primary key"));
     }
-    Ok(Vec::from_iter(columns.iter().zip(&values).map(|(column, value)| format!("{column} = {}", escape_literal(value))))
-        .join(" AND "))
+    let equal =
+        |(column, value): (&Column, String)| format!("{} = {}::{}", column.in_sql(), escape_literal(&value), column.type_name);
+    Ok(Vec::from_iter(columns.into_iter().zip(values).map(equal)).join(" AND "))
 }
 
 /// Also returns the notice for afterwards. Only the columns that the visitor has changed are written.
@@ -110,7 +117,8 @@ impl Input<'_> {
     fn of(column: &Column, value: Option<String>) -> Input<'_> {
         let is_too_long = value.as_ref().is_some_and(|value| value.chars().nth(EDITED_CHARACTERS_MAX).is_some());
         let was = (!column.is_computed && !is_too_long).then(|| fingerprint(value.as_deref()));
-        Input { column, id: id_of(column), is_null: value.is_none(), text: value.unwrap_or_default(), was }
+        let has_crlf = value.as_ref().is_some_and(|value| value.contains("\r\n"));
+        Input { column, id: id_of(column), is_null: value.is_none(), text: value.unwrap_or_default(), was, has_crlf }
     }
 
     fn sent<'a>(column: &'a Column, form: &Fields) -> Option<Input<'a>> {
@@ -121,6 +129,7 @@ impl Input<'_> {
             text: form.raw(&format!("value-{id}")).into(),
             is_null: form.is_checked(&format!("null-{id}")),
             was,
+            has_crlf: form.is_checked(&format!("crlf-{id}")),
             id,
         })
     }
@@ -130,7 +139,8 @@ impl Input<'_> {
         // A visitor who types into a field that was NULL need not also clear its box.
         let is_filled = self.was.as_deref() == Some(&fingerprint(None)) && !self.text.is_empty();
         let value = Some(self.text.as_str()).filter(|_| !self.is_null || is_filled);
-        (self.was.as_deref() != Some(&fingerprint(value))).then(|| value.map_or("NULL".into(), escape_literal))
+        let literal = |value: &str| escape_literal(&value.replace('\n', if self.has_crlf { "\r\n" } else { "\n" }));
+        (self.was.as_deref() != Some(&fingerprint(value))).then(|| value.map_or("NULL".into(), literal))
     }
 }
 

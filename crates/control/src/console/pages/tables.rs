@@ -138,7 +138,7 @@ impl Table {
     }
 
     /// The columns of the primary key, for SQL in which the table is `t`.
-    pub fn key(&self) -> Vec<String> {
+    fn key(&self) -> Vec<String> {
         self.columns.iter().filter(|column| column.is_key).map(Column::in_sql).collect()
     }
 
@@ -160,7 +160,9 @@ impl Table {
         }
         let direction = if query.text("order") == "descending" { " DESC" } else { "" };
         let chosen = query.exact("sort").map(|name| self.column(name).map(|column| column + direction)).transpose()?;
-        let order = Vec::from_iter(chosen.into_iter().chain(self.key())).join(", ");
+        // Pages would repeat and skip rows whose order is open.
+        let tie = (chosen.is_some() && self.key().is_empty()).then(|| "ROW(t.*)::text COLLATE \"C\"".into());
+        let order = Vec::from_iter(chosen.into_iter().chain(self.key()).chain(tie)).join(", ");
         let key = Vec::from_iter(self.key().iter().map(|column| format!("{column}::text"))).join(", ");
         let values = self.columns.iter().map(|column| format!("left({}::text, {})", column.in_sql(), SHOWN_CHARACTERS_MAX + 1));
         Ok(format!(

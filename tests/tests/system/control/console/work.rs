@@ -120,6 +120,42 @@ fn the_table_browser_filters_sorts_and_changes_only_what_was_edited() {
 }
 
 #[test]
+fn the_table_browser_shows_each_row_once_and_edits_the_chosen_one_whatever_the_keys_and_settings() {
+    let (platform, project, mut browser) = begin("odd-tables", Hands::Mouse);
+    let sql = |statement: &str| platform.sql(&project.uri, statement);
+    sql(
+        r"create type pair as (a int, b text); create table keys(f float8, at timestamptz, p pair, note text, primary key (f, at, p));
+        insert into keys select f, now(), (1, 'x')::pair, e'a\r\nb' from unnest(array[0.3, 0.1::float8 + 0.2::float8]) f;
+        create table ties as select n % 2 as parity, n as t from generate_series(1, 350) n;
+        create rule nothing as on insert to keys do instead nothing;
+        alter database app set extra_float_digits = 0; alter database app set datestyle = 'SQL, DMY';
+        alter database app set timezone = 'Asia/Kolkata'",
+    );
+    browser.go("Tables");
+    browser.go("keys");
+    let link = browser.eval("document.querySelector('tbody tr:last-child a').href");
+    browser.open(text(&link));
+    browser.eval(r"document.querySelector('.field:nth-of-type(4) textarea').value = 'c\nd'");
+    browser.go("Save the row");
+    assert_eq!(sql("select json_agg(note order by f) from keys"), r#"["a\r\nb", "c\r\nd"]"#);
+
+    browser.go("Tables");
+    browser.go("ties");
+    browser.go("parity");
+    let mut rows = std::collections::BTreeSet::new();
+    for page in 1..=4 {
+        let shown = browser.eval("[...document.querySelectorAll('tbody tr')].map(it => it.innerText)");
+        rows.extend(shown.as_array().unwrap().iter().map(Value::to_string));
+        browser.go(if page < 4 { "Next page" } else { "Tables" });
+    }
+    assert_eq!(rows.len(), 350);
+    browser.go("keys");
+    browser.go("Add a row");
+    browser.go("Save the row");
+    browser.shows("counts no new row");
+}
+
+#[test]
 fn it_shows_queries_the_log_graphs_and_the_difference_of_schemas() {
     let (platform, project, mut browser) = begin("activity", Hands::Mouse);
     platform.sql(&project.uri, "create table orders as select generate_series(1, 100000) id");
