@@ -4,7 +4,7 @@ use crate::client::{Api, escaped};
 use crate::error::{Error, Result, quoted};
 use crate::names;
 use axum::http::Method;
-use ironpage_control_api::{Branch, BranchCreated, Code, Data, NewBranch, Schema};
+use ironpage_control_api::{Branch, BranchCreated, Code, Data, MaskingRules, NewBranch, Schema};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -30,12 +30,13 @@ pub async fn read(api: &Api, branch: &Branch, point: &Point, database: &str) -> 
     if is_present && branch.endpoint_id.is_some() && !branch.protected && branch.backup_of.is_none() {
         return dump(&branch.id).await;
     }
+    let MaskingRules { rules } = api.get(&format!("{branches}/{}/masking-rules", branch.id)).await?;
     let new = NewBranch {
         name: names::new_id("schema")?,
         parent: Some(branch.id.clone()),
         at_lsn: point.lsn.clone(),
         at_time: point.time.clone(),
-        data: branch.has_masking_rules.then_some(Data::None),
+        data: (!rules.is_empty()).then_some(Data::None),
         ttl_seconds: Some(COPY_TTL_SECONDS),
         ..NewBranch::default()
     };

@@ -12,7 +12,8 @@ use crate::output::{Format, branch};
 use crate::postgres_client;
 use ironpage_cluster::branch::diff::{EXTENSION_VERSIONS, SYSTEM_DATABASES, compare};
 use ironpage_control_api::{
-    Branch, BranchCreated, Code, Data, Database, EndpointCreated, EndpointKind, NewBranch, NewEndpoint, Origin, Role,
+    Branch, BranchCreated, Code, Data, Database, EndpointCreated, EndpointKind, MaskingRules, NewBranch, NewEndpoint, Origin,
+    Role,
 };
 use ironpage_endpoint::dump::{TIME_ZONE, comparable};
 use ironpage_endpoint::escape::printable;
@@ -40,7 +41,9 @@ fn schema(scope: &Scope<'_>, branch: &Branch, user: Option<&str>) -> Result<Stri
 fn schema_of_copy(scope: &Scope<'_>, branch: &Branch, user: Option<&str>) -> Result<String> {
     progress::line(&format!("you may not connect to {}: reading its schema from a temporary branch", scope.in_words(branch)));
     let name = format!("diff-{}-{}", jiff::Timestamp::now().as_microsecond(), std::process::id());
-    let data = branch.has_masking_rules.then_some(Data::None);
+    // A server of an earlier release does not know this route.
+    let masking = unless(Code::NotFound, scope.client().get::<MaskingRules>(&scope.branch_path(branch, "masking-rules")))?;
+    let data = masking.is_some_and(|it| !it.rules.is_empty()).then_some(Data::None);
     let new =
         NewBranch { name, data, parent: Some(branch.id.clone()), ttl_seconds: Some(COPY_TTL_SECONDS), ..NewBranch::default() };
     let signals = interrupts::catch()?;

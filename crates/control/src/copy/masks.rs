@@ -6,11 +6,10 @@ use ring::hmac;
 use serde::Deserialize;
 
 const NULL: &str = r"\N";
-/// 128 bits.
-const HASH_DIGITS: usize = 32;
+const HASH_LENGTH: usize = 32;
 /// RFC 2606 reserves this domain, so no mail to it reaches anybody.
 const DOMAIN: &str = "@example.com";
-const EMAIL_DIGITS: std::ops::RangeInclusive<usize> = 8..=20;
+const EMAIL_LETTERS: std::ops::RangeInclusive<usize> = 8..=20;
 
 /// It is random for each branch, and is never stored. So nobody can test guesses of an original value.
 pub struct Key(hmac::Key);
@@ -19,6 +18,8 @@ pub struct Key(hmac::Key);
 #[serde(rename_all = "snake_case")]
 pub enum Type {
     Text,
+    /// `char(n)`, whose trailing spaces do not count.
+    Padded,
     Uuid,
     Bytes,
     Other,
@@ -29,10 +30,14 @@ pub enum ColumnMask {
     Constant(String),
     Digits {
         prefix: &'static str,
+    },
+    /// Values that differ only in case get results that do, so citext and `lower()` find the same rows as before.
+    Letters {
         count: usize,
         suffix: &'static str,
     },
     Scramble,
+    Unpadded(Box<ColumnMask>),
 }
 
 impl Key {
@@ -42,7 +47,7 @@ impl Key {
     }
 
     /// An endless series that depends only on the key and the value.
-    fn bytes(&self, value: &str) -> impl Iterator<Item = u8> {
+    fn bytes(&self, value: &str) -> impl Iterator<Item = u8> + use<> {
         let seed = hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&self.0, value.as_bytes()).as_ref());
         (0u64..).flat_map(move |block| hmac::sign(&seed, &block.to_le_bytes()).as_ref().to_vec())
     }
@@ -51,18 +56,18 @@ impl Key {
 impl ColumnMask {
     /// `length` is the column's limit of characters. The error says why the mask does not fit.
     pub fn new(rule: &MaskingRule, of: Type, length: Option<usize>) -> std::result::Result<ColumnMask, &'static str> {
-        let length = length.unwrap_or(usize::MAX);
-        let digits = |prefix, count, suffix| Ok(ColumnMask::Digits { prefix, count, suffix });
+        let room = length.unwrap_or(usize::MAX);
         match (rule.mask, of) {
+            (_, Type::Padded) => ColumnMask::new(rule, Type::Text, length).map(|mask| ColumnMask::Unpadded(Box::new(mask))),
             (Mask::Null, _) => Ok(ColumnMask::Constant(NULL.into())),
             (Mask::Value, _) => Ok(ColumnMask::Constant(escaped(rule.value.as_deref().unwrap_or_default()))),
-            (Mask::Hash, Type::Text) => digits("", HASH_DIGITS.min(length), ""),
+            (Mask::Hash, Type::Text) => Ok(ColumnMask::Letters { count: HASH_LENGTH.min(room), suffix: "" }),
             // Postgres also reads a UUID without hyphens.
-            (Mask::Hash, Type::Uuid) => digits("", HASH_DIGITS, ""),
-            (Mask::Hash, Type::Bytes) => digits(r"\\x", HASH_DIGITS, ""),
+            (Mask::Hash, Type::Uuid) => Ok(ColumnMask::Digits { prefix: "" }),
+            (Mask::Hash, Type::Bytes) => Ok(ColumnMask::Digits { prefix: r"\\x" }),
             (Mask::Hash, Type::Other) => Err("the mask hash is for text, uuid and bytea, so use value or null"),
-            (Mask::Email, Type::Text) => match length.saturating_sub(DOMAIN.len()).min(*EMAIL_DIGITS.end()) {
-                count if EMAIL_DIGITS.contains(&count) => digits("", count, DOMAIN),
+            (Mask::Email, Type::Text) => match room.saturating_sub(DOMAIN.len()).min(*EMAIL_LETTERS.end()) {
+                count if EMAIL_LETTERS.contains(&count) => Ok(ColumnMask::Letters { count, suffix: DOMAIN }),
                 _ => Err("the mask email needs room for 20 characters, so use hash"),
             },
             (Mask::Scramble, Type::Text) => Ok(ColumnMask::Scramble),
@@ -75,9 +80,19 @@ impl ColumnMask {
         match self {
             _ if value == NULL => NULL.into(),
             ColumnMask::Constant(constant) => constant.clone(),
-            ColumnMask::Digits { prefix, count, suffix } => {
-                let digits = key.bytes(value).take(*count).filter_map(|byte| char::from_digit(u32::from(byte % 16), 16));
-                prefix.chars().chain(digits).chain(suffix.chars()).collect()
+            ColumnMask::Unpadded(mask) => mask.of(value.trim_end_matches(' '), key),
+            ColumnMask::Digits { prefix } => {
+                let digits = key.bytes(value).take(HASH_LENGTH).filter_map(|byte| char::from_digit(u32::from(byte % 16), 16));
+                prefix.chars().chain(digits).collect()
+            }
+            ColumnMask::Letters { count, suffix } => {
+                let lower = lower_case(value);
+                let mut cases = (lower != value).then(|| key.bytes(value));
+                let letters = key.bytes(&lower).take(*count).map(|random| {
+                    let is_upper = cases.as_mut().and_then(Iterator::next).is_some_and(|case| case % 2 == 1);
+                    char::from(if is_upper { b'A' } else { b'a' } + random % 26)
+                });
+                letters.chain(suffix.chars()).collect()
             }
             ColumnMask::Scramble => {
                 let mut is_escaped = false;
@@ -94,10 +109,15 @@ impl ColumnMask {
                         }
                     }
                 };
-                value.chars().zip(key.bytes(value)).map(replace).collect()
+                value.chars().zip(key.bytes(&lower_case(value))).map(replace).collect()
             }
         }
     }
+}
+
+/// One character for each, as `towlower` gives.
+fn lower_case(value: &str) -> String {
+    value.chars().filter_map(|character| character.to_lowercase().next()).collect()
 }
 
 fn escaped(value: &str) -> String {
@@ -148,7 +168,7 @@ mod tests {
 
     #[test]
     fn equal_values_stay_equal_under_one_key_only_and_null_stays() {
-        let masks = [0, 1, 2].map(|_| Some(ColumnMask::Digits { prefix: "", count: 32, suffix: "" }));
+        let masks = [0, 1, 2].map(|_| Some(ColumnMask::Letters { count: 32, suffix: "" }));
         let [one, other] = [0, 1].map(|_| masked("x\tx\t\\N\n", &masks, &Key::new().unwrap()).unwrap());
         assert!(one[..32] == one[33..65] && one.ends_with("\t\\N\n") && one != other, "{one}{other}");
     }

@@ -22,6 +22,9 @@ use std::collections::BTreeMap;
 
 /// Begins anew after an earlier attempt. That has loaded only what the target may have.
 pub async fn run(app: &App, source: &rows::Branch, target: &rows::Branch, rules: &[MaskingRule]) -> Result<()> {
+    if target.endpoint_id.is_none() {
+        return Err(Error::conflict(format!("branch {} was deleted or has expired during its load", quoted(&target.name))));
+    }
     let (reader, first_role) = (Postgres::of(app, source).await?, &target.first_role);
     let globals = Globals::read(&reader, first_role).await?;
     // A rule that does not fit must fail before hours of work.

@@ -31,15 +31,15 @@ const TABLES: &str = ", lineage (id, ancestor, distance) AS (SELECT oid, oid, 0 
         FROM lineage JOIN pg_class c ON c.oid = ancestor JOIN pg_namespace n ON n.oid = relnamespace GROUP BY id)
     SELECT jsonb_build_object('name', name, 'has_rows', relkind = 'r', 'lineage', names, 'columns', coalesce((
         SELECT jsonb_agg(jsonb_build_object('name', attname, 'is_generated', attgenerated <> '', 'is_required', attnotnull OR typnotnull,
-            'type', CASE WHEN typcategory = 'S' THEN 'text' WHEN typoutput = 'uuid_out'::regproc THEN 'uuid'
-                WHEN typoutput = 'byteaout'::regproc THEN 'bytes' ELSE 'other' END,
+            'type', CASE WHEN typoutput = 'bpcharout'::regproc THEN 'padded' WHEN typcategory = 'S' THEN 'text'
+                WHEN typoutput = 'uuid_out'::regproc THEN 'uuid' WHEN typoutput = 'byteaout'::regproc THEN 'bytes' ELSE 'other' END,
             'length', CASE WHEN typoutput IN ('varcharout'::regproc, 'bpcharout'::regproc)
                 THEN nullif(greatest(atttypmod, typtypmod), -1) - 4 END) ORDER BY attnum)
         FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid = own.oid AND attnum > 0 AND NOT attisdropped), '[]'))::text
     FROM own JOIN ancestors ON id = own.oid WHERE relkind IN ('r', 'p') ORDER BY own.oid";
-const SEQUENCES: &str = "SELECT format('SELECT setval(%L, %s)', name, value)
-    FROM (SELECT name, CASE relkind WHEN 'S' THEN pg_sequence_last_value(oid) END AS value FROM own) sequences WHERE value IS NOT NULL";
+const SEQUENCES: &str = "SELECT name FROM own WHERE relkind = 'S'";
 const VIEWS: &str = "SELECT name FROM own WHERE relkind = 'm' AND relispopulated ORDER BY oid";
+const GENERATED: &str = "the column is generated, so mask the columns that it is computed from";
 const BATCH_BYTES: usize = 64 << 10;
 
 #[derive(Deserialize)]
@@ -99,6 +99,9 @@ pub async fn plan(source: &Postgres, database: &str, rules: &[MaskingRule]) -> R
         }
         let stored = Vec::from_iter(table.columns.iter().filter(|column| !column.is_generated));
         let rule_of = |column: &Column| own.iter().find(|rule| rule.target.column.as_ref() == Some(&column.name));
+        if let Some(rule) = table.columns.iter().filter(|column| column.is_generated).find_map(rule_of) {
+            return Err(misfit(rule, &format!("in {}, {GENERATED}", table.name)));
+        }
         let masks = stored.iter().map(|column| rule_of(column).map(|rule| column_mask(rule, column)).transpose());
         let list = Vec::from_iter(stored.iter().map(|column| name_of(&column.name))).join(", ");
         let what = if list.is_empty() { table.name.clone() } else { format!("{} ({list})", table.name) };
@@ -109,7 +112,7 @@ pub async fn plan(source: &Postgres, database: &str, rules: &[MaskingRule]) -> R
 
 fn column_mask(rule: &MaskingRule, column: &Column) -> Result<ColumnMask> {
     match column {
-        Column { is_generated: true, .. } => Err("the column is generated, so mask the columns that it is computed from"),
+        Column { is_generated: true, .. } => Err(GENERATED),
         Column { is_required: true, .. } if rule.mask == Mask::Null => Err("the column is NOT NULL, so use the mask value"),
         _ => ColumnMask::new(rule, column.r#type, column.length),
     }
@@ -127,7 +130,13 @@ pub async fn copy(from: &Tools<'_>, to: &Tools<'_>, plan: &[Transfer], key: &Key
         let copied = copy_rows(&source, &target, transfer, key).await;
         copied.map_err(|error| Error::new(error.code, format!("in {}: {error}", transfer.what)))?;
     }
-    target.change(&source.texts(&format!("{OWN} {SEQUENCES}"), &[]).await?.join(";")).await
+    let mut statements = Vec::new();
+    // `pg_sequences` has no value after RESTART WITH, so only the sequence itself can tell.
+    for name in source.texts(&format!("{OWN} {SEQUENCES}"), &[]).await? {
+        let query = format!("SELECT format('SELECT setval(%L, %s, %L)', $1::text, last_value, is_called) FROM {name}");
+        statements.extend(source.texts(&query, &[&name]).await?);
+    }
+    target.change(&statements.join(";")).await
 }
 
 async fn copy_rows(source: &Postgres, target: &Postgres, Transfer { what, masks }: &Transfer, key: &Key) -> Result<()> {

@@ -44,9 +44,10 @@ pub async fn choose(call: &Call, db: &Session, parent: &rows::Branch, new: &NewB
         _ if new.keep_passwords == Some(true) || new.no_endpoint == Some(true) => Err(Error::invalid(format!(
             "a masked or schema-only branch of {name} needs a read-write endpoint, and cannot keep its parent's passwords"
         ))),
-        // The rules were written for the present tables, and know nothing of a column that was dropped.
-        Data::Masked if new.at_lsn.is_some() || new.at_time.is_some() => {
-            call.scope.require(MemberRole::Admin, "mask an earlier state of a branch").map(|()| (data, rules))
+        // The rules were written for the present tables, and know nothing of a column that was dropped. A backup without rules
+        // of its own is such an earlier state too.
+        Data::Masked if new.at_lsn.is_some() || new.at_time.is_some() || !parent.has_masking_rules => {
+            call.scope.require(MemberRole::Admin, "mask a backup or an earlier state of a branch").map(|()| (data, rules))
         }
         Data::Masked => Ok((data, rules)),
         Data::None => Ok((data, Vec::new())),

@@ -47,8 +47,8 @@ pub async fn create(mut request: Request) -> Answer {
     }
     request.allow_only("branch.archived", false)?;
     let data = match request.take_text("branch.init_source")?.as_deref() {
-        None => None,
-        Some("parent-data") => Some(Data::All),
+        // This is Neon's default, so it must not get past masking rules.
+        None | Some("parent-data") => None,
         Some("schema-only") => Some(Data::None),
         Some(_) => return Err(Error::invalid("Ironpage supports branch.init_source only as parent-data or schema-only").into()),
     };
@@ -67,8 +67,13 @@ pub async fn create(mut request: Request) -> Answer {
     let backend = request.finish()?;
     let parent = backend.branch_by_id(parent_id.as_deref()).await?;
     // As on Neon, only the children of protected branches get new passwords. A backup may be that of a protected branch.
-    let is_copy = data.map_or(parent.has_masking_rules, |data| data != Data::All);
-    (new.keep_passwords, new.parent) = (Some(!parent.protected && parent.backup_of.is_none() && !is_copy), Some(parent.id));
+    let is_copy = data.is_some() || parent.has_masking_rules;
+    let keeps_passwords = !parent.protected && parent.backup_of.is_none() && !is_copy;
+    if new.endpoint.is_none() && (is_copy || !keeps_passwords && !replicas.is_empty()) {
+        let why = if is_copy { "is loaded" } else { "gets new passwords" };
+        return Err(Error::invalid(format!("this branch {why}, and needs a read_write endpoint for that")).into());
+    }
+    (new.keep_passwords, new.parent) = (Some(keeps_passwords), Some(parent.id));
     let first: BranchCreated = backend.change(Method::POST, &backend.in_project("/branches"), new).await?;
     let branch = first.branch.clone();
     let answer = complete(&backend, first, replicas).await;

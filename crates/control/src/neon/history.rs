@@ -29,7 +29,7 @@ pub async fn restore(mut request: Request) -> Answer {
         (true, _, false) => {
             return Err(Error::invalid("to restore a branch to its own past, give source_lsn or source_timestamp").into());
         }
-        (_, true, false) => reset(&backend, &branch, restore.backup_name).await?,
+        (_, true, false) => reset(&backend, &branch, &source, restore.backup_name).await?,
         _ => {
             let message = "Ironpage supports source_branch_id only as the branch itself, or as its parent without source_lsn and \
                 source_timestamp. For any other state, create a branch there";
@@ -45,10 +45,20 @@ pub async fn restore(mut request: Request) -> Answer {
 async fn reset(
     backend: &Backend,
     branch: &Branch,
+    parent: &Branch,
     backup_name: Option<String>,
 ) -> Result<(Branch, Option<Branch>, Vec<Operation>)> {
     let (mut backup, mut operations) = (None, Vec::new());
-    if backup_name.is_some() && !branch.protected {
+    if backup_name.is_some() {
+        // A refused reset should leave no backup.
+        if branch.protected {
+            let message = format!("branch {} is protected, so it cannot be reset", quoted(&branch.name));
+            return Err(Error::new(Code::Protected, message).into());
+        }
+        if parent.has_masking_rules && backend.project().await?.role < Some(MemberRole::Admin) {
+            let message = "only an admin may get the unmasked rows of a branch that has masking rules";
+            return Err(Error::new(Code::Forbidden, message).into());
+        }
         let unknown = || Error::unavailable(format!("the storage does not say where branch {} ends", quoted(&branch.name)));
         let at_lsn = Some(branch.storage.as_ref().ok_or_else(unknown)?.head_lsn.clone());
         let restore = Restore { at_lsn, backup_name, ..Restore::default() };

@@ -51,6 +51,7 @@ fn a_masked_branch_has_no_original_value_in_its_rows_its_pages_or_its_wal() {
         create table visits(email mail references people(email), day int) partition by range (day); \
         create table early partition of visits for values from (0) to (9); insert into visits select email, 1 from people; \
         create table sessions as select 'S' as cookie; create materialized view names as select name from people; \
+        create sequence restarted; alter sequence restarted restart with 7; \
         select lo_from_bytea(0, 'S'); alter database app set app.key = 'S'; create role web login password 'S'; analyze";
     platform.sql(&project.uri, &script.replace('S', SECRET));
     let born = json!({ "target": { "table": "people", "column": "born" }, "mask": "value", "value": "1970-01-01" });
@@ -64,10 +65,10 @@ fn a_masked_branch_has_no_original_value_in_its_rows_its_pages_or_its_wal() {
         sql("select count(*), count(name), count(distinct email), count(photo), max(born) from people"),
         "299|298|299|0|1970-01-01"
     );
-    assert_eq!(sql("select bool_and(email ~ '^[0-9a-f]{18}@example.com$' and note = e'a\\t\\\\b\\n') from people"), "t");
+    assert_eq!(sql("select bool_and(email ~ '^[a-z]{18}@example.com$' and note = e'a\\t\\\\b\\n') from people"), "t");
     assert_eq!(sql("select count(*), (select count(*) from sessions) from visits join people using (email)"), "299|0");
     assert_eq!(sql("select count(*) from names join people using (name)"), "298");
-    assert_eq!(sql("insert into people(email) values ('new') returning id > 300"), "t");
+    assert_eq!(sql("insert into people(email) values ('new') returning id > 300, nextval('restarted')"), "t|7");
     assert_eq!(sql("select count(*) from pg_roles where rolname ~ 'loader'"), "0");
     assert_eq!(platform.get(&format!("{}/roles/web", masked.branch_path))["has_password"], false);
     let shown = platform.get(&masked.branch_path);
@@ -86,6 +87,33 @@ fn a_masked_branch_has_no_original_value_in_its_rows_its_pages_or_its_wal() {
         platform.cluster.must(&["--tenant", tenant, "export", name, export.to_str().unwrap()]);
         let wal = crate::branch_starts::files_at(&platform.cluster.nth("safekeeper", 0), &branch.id).unwrap();
         assert_eq!([has_secret(&export), has_secret(&wal)], [name == "main"; 2], "{name}");
+    }
+}
+
+#[test]
+fn masked_values_are_equal_where_their_originals_are_with_or_without_case_and_padding() {
+    let platform = Platform::shared();
+    let project = platform.project("equal-masks");
+    let cli = |line: &str| platform.cluster.must(&Vec::from_iter(line.split(' ').chain(["--project", "equal-masks"])));
+    platform.sql(&project.uri, "create extension citext");
+    let masks = ["hash", "email", "scramble"];
+    for mask in masks {
+        let table = format!(
+            "create table {mask} as select v::citext c, v t, v::char(40) p \
+            from unnest(array['ada.lovelace', 'Ada.Lovelace', 'ADA.LOVELACE', 'alan.turing']) v"
+        );
+        platform.sql(&project.uri, &table);
+        for column in ["c", "t", "p"] {
+            cli(&format!("mask set {mask} {column} --with {mask}"));
+        }
+    }
+    assert_eq!(cli("mask list").matches("app.public.").count(), 9);
+    let masked = platform.branch(&project, &json!({ "name": "masked" }));
+    for mask in masks {
+        let counts = ["a.c = b.c", "lower(a.t) = lower(b.t)", "a.t = b.t", "a.t = b.c", "a.t = b.p", "a.t ~* 'lovelace'"]
+            .map(|condition| format!("count(*) filter (where {condition})"));
+        let query = format!("select {} from {mask} a, {mask} b", counts.join(", "));
+        assert_eq!([&project, &masked].map(|it| platform.sql(&it.uri, &query)), ["10|10|4|4|4|12", "10|10|4|4|4|0"], "{mask}");
     }
 }
 
@@ -128,7 +156,8 @@ fn a_rule_that_does_not_fit_fails_the_creation_and_shows_no_row() {
         &project.uri,
         &format!(
             "create table t(a text not null check (a <> 'x') unique, n int, b text); \
-        insert into t values ('1', 1, '{SECRET}'), ('2', 2, '{SECRET}')"
+        insert into t values ('1', 1, '{SECRET}'), ('2', 2, '{SECRET}'); \
+        create table heir(b text generated always as (a) stored) inherits (t)"
         ),
     );
     let value = |value: &str| json!({ "target": { "table": "t", "column": "a" }, "mask": "value", "value": value });
@@ -138,6 +167,7 @@ fn a_rule_that_does_not_fit_fails_the_creation_and_shows_no_row() {
         (json!({ "target": { "database": "gone", "table": "t" }, "mask": "no_rows" }), "no such database"),
         (rule("t", "n", "hash"), "for text, uuid and bytea"),
         (rule("t", "a", "null"), "NOT NULL"),
+        (rule("t", "b", "hash"), "in public.heir, the column is generated"),
         (value("x"), "violates check constraint"),
         (value("same"), "could not create unique index"),
     ] {
@@ -168,16 +198,30 @@ fn only_an_admin_gets_past_the_rules() {
     for parent in ["main", "backup"] {
         developer.is_refused("POST", branches, json!({ "name": "b", "parent": parent, "data": "all" }), (403, "unmasked rows"));
     }
-    developer.is_refused("POST", branches, json!({ "name": "b", "at_lsn": lsn }), (403, "earlier state"));
+    for earlier in [json!({ "name": "b", "at_lsn": lsn }), json!({ "name": "b", "parent": "backup" })] {
+        developer.is_refused("POST", branches, earlier, (403, "earlier state"));
+    }
     developer.is_refused("POST", "/v1/projects/shop/branches/older/reset", NONE, (403, "unmasked rows"));
     let rows = |made: Value| platform.sql(text(&made["connection"]["uri"]), "select count(*), count(v) from t");
-    assert_eq!(rows(developer.must("POST", branches, json!({ "name": "masked", "parent": "backup" }))), "1|0");
+    assert_eq!(rows(admin.must("POST", branches, json!({ "name": "old", "parent": "backup" }))), "1|0");
+    assert_eq!(rows(developer.must("POST", branches, json!({ "name": "masked" }))), "1|0");
     assert_eq!(rows(developer.must("POST", branches, json!({ "name": "child", "parent": "masked" }))), "1|0");
     assert_eq!(rows(admin.must("POST", branches, json!({ "name": "all", "data": "all" }))), "1|1");
+    // Neon's default value asks for no unmasked rows.
+    let usual = json!({ "branch": { "name": "usual", "init_source": "parent-data" }, "endpoints": [{ "type": "read_write" }] });
+    admin.must("POST", "/api/v2/projects/shop/branches", usual);
+    assert_eq!(admin.get("/v1/projects/shop/branches/usual")["data"], "masked");
+    let only_replica = json!({ "branch": { "name": "b" }, "endpoints": [{ "type": "read_only" }] });
+    assert_eq!(admin.call("POST", "/api/v2/projects/shop/branches", only_replica).0, 400);
+    let reset = json!({ "source_branch_id": made["branch"]["id"], "preserve_under_name": "kept" });
+    assert_eq!(developer.call("POST", "/api/v2/projects/shop/branches/older/restore", reset).0, 403);
+    developer.is_refused("GET", "/v1/projects/shop/branches/kept", NONE, (404, ""));
     let before = json!({ "name": "b", "parent": "masked", "at_time": made["project"]["created_at"] });
     developer.is_refused("POST", branches, before, (422, ""));
-    let schema = developer.get("/api/v2/projects/shop/branches/main/schema?db_name=app");
-    assert!(text(&schema["sql"]).contains("CREATE TABLE public.t"), "{schema}");
+    for branch in ["main", "backup"] {
+        let schema = developer.get(&format!("/api/v2/projects/shop/branches/{branch}/schema?db_name=app"));
+        assert!(text(&schema["sql"]).contains("CREATE TABLE public.t"), "{schema}");
+    }
 }
 
 /// Gives the project a table whose load waits until somebody ends that statement, or the time has passed.
@@ -224,7 +268,9 @@ fn a_long_load_holds_up_no_other_operation_hides_its_source_and_ends_with_a_dele
     admin.is_refused("POST", &branches, json!({ "name": "b", "parent": source }), (409, "only serves to load"));
     admin.is_refused("POST", &format!("{branches}/slow/roles"), json!({ "name": "r" }), (409, "still being loaded"));
     platform.must("DELETE", &format!("{branches}/slow"), &NONE);
-    assert_eq!((text(&end_of(platform, &made)["state"]), names(platform, &project)), ("failed", vec!["main".into()]));
+    let error = end_of(platform, &made)["error"].clone();
+    assert!(text(&error["message"]).contains("'slow' was deleted"), "{error}");
+    assert_eq!(names(platform, &project), ["main"]);
 
     let made = begin_slow(platform, &project);
     platform.must("DELETE", &project.path, &NONE);
@@ -241,6 +287,8 @@ fn a_load_begins_again_after_a_kill_of_the_control_plane() {
     let made = begin_slow(platform, &project);
     platform.cluster.kill(&platform.cluster.process("control", "control"));
     platform.start();
+    platform.cluster.must(&["branch", "create", "slow", "--if-not-exists", "--project", "shop"]);
+    assert_eq!(platform.get(&format!("{}/branches/slow", project.path))["state"], "ready");
     assert_eq!(end_of(platform, &made)["error"], NONE);
     let state = "select count(*), min(length(v)), (select count(*) from pg_roles where rolname ~ 'loader') from t";
     assert_eq!(platform.sql(text(&made["connection"]["uri"]), state), "1|32|0");
