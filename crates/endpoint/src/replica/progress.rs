@@ -28,7 +28,7 @@ struct Known {
     unconnected_since: Option<Instant>,
     /// Ends of committed WAL that is not applied yet, and since when each is known.
     marks: VecDeque<(Lsn, Instant)>,
-    /// When a safekeeper or the pageserver last said where the committed WAL ends, and when the lease was last renewed.
+    /// When the safekeepers or the pageserver last said where the committed WAL ends, and when the lease was last renewed.
     heard_at: Instant,
     reported_at: Instant,
     /// The pageserver's last record, and the branch's safekeepers, as of the lease's last renewal.
@@ -65,15 +65,25 @@ impl Progress {
 
     pub(super) fn note_committed(&self, lsn: Lsn) {
         let known = &mut *self.known();
-        let before = std::mem::replace(&mut known.heard_at, Instant::now());
         // WAL that comes to light after a silence may be as old as that.
-        let since = if before.elapsed() > SILENCE_MAX { before } else { known.heard_at };
+        let since = if known.heard_at.elapsed() > SILENCE_MAX { known.heard_at } else { Instant::now() };
         let is_full = known.marks.len() == MARKS_MAX;
         match known.marks.back_mut() {
             Some((last, since)) if lsn <= *last || since.elapsed() < MARK_EVERY || is_full => *last = lsn.max(*last),
             _ if lsn > known.applied => known.marks.push_back((lsn, since)),
             _ => {}
         }
+    }
+
+    /// `note_committed` has got all that was committed by this time.
+    pub(super) fn note_heard(&self, time: Instant) {
+        let mut known = self.known();
+        known.heard_at = known.heard_at.max(time);
+    }
+
+    /// For how long the pageserver has not answered.
+    pub(super) fn unreported(&self) -> Duration {
+        self.known().reported_at.elapsed()
     }
 
     pub(super) fn note_sent(&self, lsn: Lsn) {
@@ -106,7 +116,7 @@ impl Progress {
 
     /// Whether its clients may get an old state, while no operator can see that.
     pub(super) fn is_stale_unseen(&self) -> bool {
-        self.lag().time > UNREPORTED_LAG_MAX && self.known().reported_at.elapsed() > UNREPORTED_LAG_MAX / 2
+        self.lag().time > UNREPORTED_LAG_MAX && self.unreported() > UNREPORTED_LAG_MAX / 2
     }
 
     pub(super) fn note_xmin(&self, xmin: Option<u64>) {
@@ -115,6 +125,7 @@ impl Progress {
 
     pub(super) fn note_branch(&self, ingested: Lsn, safekeepers: Vec<Peer>) {
         self.note_committed(ingested);
+        self.note_heard(Instant::now());
         let mut known = self.known();
         (known.ingested, known.safekeepers, known.reported_at) = (ingested, safekeepers, Instant::now());
     }
@@ -159,7 +170,7 @@ mod tests {
     fn news_of_wal_after_a_silence_does_not_reset_the_lag() {
         let (progress, silence) = (Progress::new(Lsn(8), None), 2 * SILENCE_MAX);
         progress.known().heard_at -= silence;
-        progress.note_committed(Lsn(16));
+        progress.note_branch(Lsn(16), Vec::new());
         assert!(progress.lag().time >= silence);
         progress.note_sent(Lsn(16));
         progress.note_applied(Lsn(16));

@@ -50,21 +50,45 @@ fn a_replica_that_is_a_minute_behind_is_a_problem() {
     wait_until("the problem is gone", MINUTE, || cluster.json(&["status"])["problems"][0].is_null());
 }
 
+/// Starts a replica, and freezes the pageserver and that many safekeepers. Returns their pids, and the replica's log.
+fn freeze_storage(cluster: &Cluster, safekeepers: usize) -> (Vec<i32>, std::path::PathBuf) {
+    cluster.sql("create table t as select 1 id");
+    start(cluster);
+    assert_eq!(cluster.sql_on("r", "select id from t, pg_sleep(0)"), "1");
+    let daemons =
+        [cluster.nth("pageserver", 0)].into_iter().chain((0..safekeepers).map(|number| cluster.nth("safekeeper", number)));
+    let (pids, log) = (Vec::from_iter(daemons.map(|daemon| daemon.pid.unwrap())), cluster.process("postgres", "r").log);
+    pids.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
+    (pids, log)
+}
+
+#[test]
+fn an_idle_replica_that_hears_a_majority_of_the_safekeepers_goes_on_without_the_pageserver() {
+    let cluster = Cluster::up("replica-majority");
+    let (pids, _) = freeze_storage(&cluster, 1);
+    assert_eq!(cluster.sql_on("r", "select id from t, pg_sleep(70)"), "1");
+    pids.iter().for_each(|pid| signal(*pid, libc::SIGCONT));
+    cluster.sql("insert into t values (2)");
+    assert_eq!(same(&cluster, "select sum(id) from t"), "3");
+}
+
 #[test]
 fn a_replica_that_hears_nothing_from_the_storage_for_a_minute_stops_answering() {
-    let cluster = Cluster::up("replica-deaf");
-    cluster.sql("create table t as select 1 id");
-    start(&cluster);
-    assert_eq!(cluster.sql_on("r", "table t"), "1");
-    let daemons = [cluster.nth("pageserver", 0)].into_iter().chain((0..3).map(|number| cluster.nth("safekeeper", number)));
-    let pids = Vec::from_iter(daemons.map(|daemon| daemon.pid.unwrap()));
-    let file = cluster.process("postgres", "r").log;
-    pids.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
+    stops_answering(&Cluster::up("replica-deaf"), 3);
+}
+
+#[test]
+fn a_replica_that_hears_only_one_safekeeper_for_a_minute_stops_answering() {
+    stops_answering(&Cluster::up("replica-minority"), 2);
+}
+
+fn stops_answering(cluster: &Cluster, frozen_safekeepers: usize) {
+    let (pids, file) = freeze_storage(cluster, frozen_safekeepers);
     let has_stopped = || std::fs::read_to_string(&file).unwrap().contains("was stopped: it may be over a minute behind");
     wait_until("the replica stops", 2 * MINUTE, has_stopped);
     pids.iter().for_each(|pid| signal(*pid, libc::SIGCONT));
     cluster.sql("insert into t values (2)");
-    assert_eq!(same(&cluster, "select sum(id) from t"), "3");
+    assert_eq!(same(cluster, "select sum(id) from t"), "3");
 }
 
 #[test]
