@@ -109,6 +109,12 @@ impl Service {
                 |name: &std::ffi::OsStr| ["SSL_CERT_FILE", "SSL_CERT_DIR", "TZ"].iter().chain(network).any(|it| name == *it);
             command.env_clear().envs(std::env::vars_os().filter(|(name, _)| is_needed(name))).arg("--dir").arg(self.dir(machine));
         }
+        if self == Service::Control {
+            // It runs the pg_dump of each branch's version, which may be outside the usual directories.
+            let others = ironpage_endpoint::installed::all().unwrap_or_default().into_iter().map(|server| server.bindir);
+            let bindirs = [programs.postgres_bindir.clone()].into_iter().chain(others);
+            command.envs(std::env::join_paths(bindirs).map(|path| ("PATH", path)));
+        }
         Ok(command)
     }
 
