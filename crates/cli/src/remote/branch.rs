@@ -149,6 +149,12 @@ fn create_if_missing(scope: &Scope<'_>, new: &NewBranch, at: Option<At>, format:
     while unless(Code::BranchExists, after_deletion(scope, &new.name, || create(scope, new, at, format)))?.is_none() {
         let found = unless(Code::NotFound, scope.branch(&new.name))?;
         if let Some(branch) = found.filter(|branch| !matches!(branch.state, BranchState::Creating | BranchState::Deleting)) {
+            if new.data.is_some_and(|wanted| wanted != branch.data) {
+                return Err(Error::Refused(format!(
+                    "{} exists already, with other rows than you ask for",
+                    scope.in_words(&branch)
+                )));
+            }
             let answer =
                 with_fields(&point_as_json(&branch, None), json!({ "branch": as_json(scope, &branch), "created": false }));
             return output::answer(format, &answer, || format!("{} exists already", scope.in_words(&branch)));

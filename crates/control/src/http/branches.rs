@@ -87,8 +87,8 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     if keeps_passwords && parent.protected {
         call.scope.require(MemberRole::Admin, "keep the passwords of a protected branch")?;
     }
-    if let Some(at) = at.filter(|_| parent.state == BranchState::Ready) {
-        storage::point(&call.app, &parent, at).await?;
+    if let Some(at) = at {
+        masking::check_point(call, &parent, at).await?;
     }
 
     let (db, project) = call.lock_project().await?;

@@ -87,9 +87,7 @@ async fn prepare_restore(call: &Call) -> Result<(Session, Plan)> {
     let (_, branch) = call.branch().await?;
     branch.check_usable(Code::Conflict)?;
     check_confirmed(&branch, confirm.as_deref())?;
-    if branch.state == BranchState::Ready {
-        storage::point(&call.app, &branch, at).await?;
-    }
+    super::masking::check_point(call, &branch, at).await?;
     let (db, project, branch) = call.lock_branch().await?;
     check_confirmed(&branch, confirm.as_deref())?;
     let backup_name = backup_name.unwrap_or(backups::free_name(&db.branches(&project.id).await?, &branch.name));

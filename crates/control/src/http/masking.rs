@@ -6,7 +6,7 @@ use crate::error::{Error, Result, quoted};
 use crate::operation::{Plan, Step};
 use crate::store::{Session, rows};
 use crate::values::PointInTime;
-use crate::{names, passwords};
+use crate::{names, passwords, storage};
 use axum::Json;
 use ironpage_control_api::*;
 
@@ -51,6 +51,23 @@ pub async fn choose(call: &Call, db: &Session, parent: &rows::Branch, new: &NewB
         }
         Data::Masked => Ok((data, rules)),
         Data::None => Ok((data, Vec::new())),
+    }
+}
+
+/// Refuses a moment that the history lacks. Before its own start, a branch has the history of its ancestors, whose rules count there.
+pub async fn check_point(call: &Call, branch: &rows::Branch, at: PointInTime) -> Result<()> {
+    // Otherwise the operation checks the moment.
+    let point = if branch.state == BranchState::Ready { Some(storage::point(&call.app, branch, at).await?) } else { None };
+    let query = "WITH RECURSIVE above AS (SELECT b.* FROM branches b JOIN branches own ON b.id = own.parent_id WHERE own.id = $1 \
+        UNION SELECT b.* FROM branches b JOIN above a ON b.id IN (a.parent_id, a.backup_of)) SELECT id FROM above WHERE masking_rules <> '[]'";
+    if call.app.db().await?.column::<String>(query, &[&branch.id]).await?.is_empty() {
+        return Ok(());
+    }
+    match point {
+        Some(point) if point.lsn >= storage::branch(&call.app, branch).await?.start_lsn => Ok(()),
+        _ => call
+            .scope
+            .require(MemberRole::Admin, "get an earlier state of a branch that has masking rules, also through its child"),
     }
 }
 

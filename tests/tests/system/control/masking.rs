@@ -156,21 +156,25 @@ fn a_rule_that_does_not_fit_fails_the_creation_and_shows_no_row() {
         &project.uri,
         &format!(
             "create table t(a text not null check (a <> 'x') unique, n int, b text); \
-        insert into t values ('1', 1, '{SECRET}'), ('2', 2, '{SECRET}'); \
-        create table heir(b text generated always as (a) stored) inherits (t)"
+        insert into t values ('1', 1, '{SECRET}'), ('2', 2, '{SECRET}')"
         ),
     );
+    // Later versions refuse a generated column whose parent's is not.
+    let has_heir =
+        platform.try_sql(&project.uri, "create table heir(b text generated always as (a) stored) inherits (t)").is_ok();
+    assert_eq!(has_heir, platform.sql(&project.uri, "show server_version").starts_with("15."));
     let value = |value: &str| json!({ "target": { "table": "t", "column": "a" }, "mask": "value", "value": value });
-    for (rule, words) in [
+    let rules = [
         (rule("t", "renamed", "hash"), "'app.public.t.renamed' does not fit: there is no such column"),
         (rule("gone", "", "no_rows"), "no such table"),
         (json!({ "target": { "database": "gone", "table": "t" }, "mask": "no_rows" }), "no such database"),
         (rule("t", "n", "hash"), "for text, uuid and bytea"),
         (rule("t", "a", "null"), "NOT NULL"),
-        (rule("t", "b", "hash"), "in public.heir, the column is generated"),
         (value("x"), "violates check constraint"),
         (value("same"), "could not create unique index"),
-    ] {
+    ];
+    let of_heir = has_heir.then(|| (rule("t", "b", "hash"), "in public.heir, the column is generated"));
+    for (rule, words) in rules.into_iter().chain(of_heir) {
         set_rules(platform, &project, std::slice::from_ref(&rule));
         let error = fails(platform, &project);
         assert!(error.contains(words) && !error.contains(SECRET), "{error}");
@@ -187,6 +191,7 @@ fn only_an_admin_gets_past_the_rules() {
         ["admin", "developer"].map(|role| platform.person(&organisation, &format!("{role}@masks.test"), role));
     let made = admin.must("POST", "/v1/projects?wait=true", json!({ "name": "shop" }));
     let (branches, main) = ("/v1/projects/shop/branches?wait=true", "/v1/projects/shop/branches/main");
+    let first_lsn = platform.sql(text(&made["connection"]["uri"]), "select pg_current_wal_flush_lsn()");
     let lsn = platform
         .sql(text(&made["connection"]["uri"]), "create table t as select 'secret' v; commit; select pg_current_wal_flush_lsn()");
     developer.must("POST", branches, json!({ "name": "older" }));
@@ -207,6 +212,14 @@ fn only_an_admin_gets_past_the_rules() {
     assert_eq!(rows(developer.must("POST", branches, json!({ "name": "masked" }))), "1|0");
     assert_eq!(rows(developer.must("POST", branches, json!({ "name": "child", "parent": "masked" }))), "1|0");
     assert_eq!(rows(admin.must("POST", branches, json!({ "name": "all", "data": "all" }))), "1|1");
+    let earlier = json!({ "name": "b", "parent": "all", "at_lsn": first_lsn });
+    developer.is_refused("POST", branches, earlier, (403, "through its child"));
+    developer.is_refused(
+        "POST",
+        "/v1/projects/shop/branches/all/restore",
+        json!({ "at_lsn": first_lsn }),
+        (403, "through its child"),
+    );
     // Neon's default value asks for no unmasked rows.
     let usual = json!({ "branch": { "name": "usual", "init_source": "parent-data" }, "endpoints": [{ "type": "read_write" }] });
     admin.must("POST", "/api/v2/projects/shop/branches", usual);
@@ -269,7 +282,8 @@ fn a_long_load_holds_up_no_other_operation_hides_its_source_and_ends_with_a_dele
     admin.is_refused("POST", &format!("{branches}/slow/roles"), json!({ "name": "r" }), (409, "still being loaded"));
     platform.must("DELETE", &format!("{branches}/slow"), &NONE);
     let error = end_of(platform, &made)["error"].clone();
-    assert!(text(&error["message"]).contains("'slow' was deleted"), "{error}");
+    // Either the load or the deletion ends first.
+    assert!(["'slow' was deleted", "does not exist any more"].iter().any(|it| text(&error["message"]).contains(it)), "{error}");
     assert_eq!(names(platform, &project), ["main"]);
 
     let made = begin_slow(platform, &project);
@@ -288,6 +302,7 @@ fn a_load_begins_again_after_a_kill_of_the_control_plane() {
     platform.cluster.kill(&platform.cluster.process("control", "control"));
     platform.start();
     platform.cluster.must(&["branch", "create", "slow", "--if-not-exists", "--project", "shop"]);
+    platform.cluster.must_fail(1, &["branch", "create", "slow", "--if-not-exists", "--schema-only", "--project", "shop"]);
     assert_eq!(platform.get(&format!("{}/branches/slow", project.path))["state"], "ready");
     assert_eq!(end_of(platform, &made)["error"], NONE);
     let state = "select count(*), min(length(v)), (select count(*) from pg_roles where rolname ~ 'loader') from t";
