@@ -188,7 +188,7 @@ impl Objects<'_> {
             .replace("{deleted_branch}", "old")
             .replace("{month}", "2026-01")
             .replace("{invitation}", &self.invitation);
-        let has_no_operation = ["/sql", "/quotas", "{user}"].iter().any(|end| route.ends_with(end));
+        let has_no_operation = ["/sql", "/quotas", "/masking-rules", "{user}"].iter().any(|end| route.ends_with(end));
         let waits = method != "GET" && path.contains("projects") && !has_no_operation;
         (method.into(), path + if waits { "?wait=true" } else { "" })
     }
@@ -314,13 +314,14 @@ fn every_route_serves_exactly_the_roles_that_may_call_it() {
     }
     assert_eq!(objects.state(), before, "a refused request has changed something");
 
-    // A developer's rights end at a protected branch.
+    // A developer's rights end at a protected branch. Its masking rules stay readable, because they say what a new branch gets.
     let main = objects.project.branch_path.clone();
     platform.must("PATCH", &main, &json!({ "protected": true }));
     for (route, _, body, _) in
         routes.iter().filter(|it| it.1 == Developer && (it.0.contains("{branch}") || it.0.contains("{endpoint}")))
     {
-        callers.iter().filter(|who| who.level == Developer).for_each(|who| call(&objects, who, route, body, &[403]));
+        let status = if route.ends_with("/masking-rules") { 200 } else { 403 };
+        callers.iter().filter(|who| who.level == Developer).for_each(|who| call(&objects, who, route, body, &[status]));
     }
     platform.must("PATCH", &main, &json!({ "protected": false }));
 
