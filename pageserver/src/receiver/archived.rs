@@ -13,6 +13,16 @@ const FIRST_BYTES: u64 = 512 << 10;
 /// Number of reads in which two in a row must return the same bytes, once the reader has found damage.
 const READS_MAX: usize = 6;
 
+/// The result of a read.
+pub enum Found {
+    /// At least one byte.
+    Wal(Vec<u8>),
+    /// No object has that position.
+    Absent,
+    /// Objects are listed for it, but end before it. That is how an encrypted one shows damage.
+    Damaged,
+}
+
 pub struct ArchivedWal {
     origin: Rc<Origin>,
     tenant: TenantId,
@@ -35,10 +45,10 @@ impl ArchivedWal {
         self.origin.bucket.as_ref().expect("there is no archive without a bucket")
     }
 
-    /// Returns at least one byte from `at` on, or `None` if no object has it.
-    pub async fn read(&mut self, at: Lsn) -> Result<Option<Vec<u8>>, Error> {
-        if let Some(bytes) = self.read_listed(at).await? {
-            return Ok(Some(bytes));
+    /// Reads WAL from `at` on.
+    pub async fn read(&mut self, at: Lsn) -> Result<Found, Error> {
+        if let found @ Found::Wal(_) = self.read_listed(at).await? {
+            return Ok(found);
         }
         self.list(at).await?;
         self.read_listed(at).await
@@ -67,17 +77,30 @@ impl ArchivedWal {
         self.refusals += 1;
     }
 
-    async fn read_listed(&mut self, at: Lsn) -> Result<Option<Vec<u8>>, Error> {
-        let choices: Vec<_> = self.pieces.iter().filter(|piece| (piece.begin..piece.end).contains(&at)).collect();
-        let Some(piece) = choices.get(self.refusals % choices.len().max(1)) else { return Ok(None) };
-        let (key, offset) = (Item::Wal(self.timeline, **piece).key(self.tenant), at.since(piece.begin));
+    async fn read_listed(&mut self, at: Lsn) -> Result<Found, Error> {
+        let mut choices: Vec<_> = self.pieces.iter().copied().filter(|piece| (piece.begin..piece.end).contains(&at)).collect();
+        let (first, mut found) = (self.refusals % choices.len().max(1), Found::Absent);
+        choices.rotate_left(first);
+        for piece in choices {
+            match self.read_piece(piece, at).await? {
+                Some(bytes) if bytes.is_empty() => found = Found::Damaged,
+                Some(bytes) => return Ok(Found::Wal(bytes.into())),
+                None => {}
+            }
+        }
+        Ok(found)
+    }
+
+    /// `None` if the object was deleted since the listing.
+    async fn read_piece(&mut self, piece: WalPiece, at: Lsn) -> Result<Option<Bytes>, Error> {
+        let (key, offset) = (Item::Wal(self.timeline, piece).key(self.tenant), at.since(piece.begin));
         let range = offset..piece.length().min(offset + self.next_bytes);
         self.next_bytes = WAL_SEGMENT_SIZE.min(2 * self.next_bytes);
         let is_trusted = self.refusals == 0;
         let read = async move |bucket: Rc<Bucket>| {
             let mut before: Option<Bytes> = None;
             for _ in 0..READS_MAX {
-                let bytes = bucket.get_range(&key, range.clone()).await?.filter(|bytes| !bytes.is_empty());
+                let bytes = bucket.get_range(&key, range.clone()).await?;
                 if is_trusted || bytes == before {
                     return Ok(bytes);
                 }
@@ -85,6 +108,6 @@ impl ArchivedWal {
             }
             Err(bucket.error("read", &key, Failure::Passing("the store returns different bytes each time".into())))
         };
-        Ok(self.bucket().call(read).await?.map(Vec::from))
+        self.bucket().call(read).await
     }
 }

@@ -1,7 +1,7 @@
 //! Reads committed WAL from wherever it is: from the safekeepers first, and from the archive second.
 
 use super::Origin;
-use super::archived::ArchivedWal;
+use super::archived::{ArchivedWal, Found};
 use super::source::{Event, Source};
 use crate::timeline::{Timeline, TimelineError};
 use ironpage_daemon::cli::Address;
@@ -29,7 +29,7 @@ enum Miss {
     /// A safekeeper has deleted it, so the bucket had confirmed it or did not need it.
     Trimmed,
     Absent,
-    /// The reader has refused the bytes.
+    /// The reader has refused the bytes, or their object is damaged there.
     Damaged,
     /// Another safekeeper has answered first.
     Slow,
@@ -171,8 +171,15 @@ impl<'a> WalSource<'a> {
         let Some(archive) = self.archive.as_mut().filter(|_| at < self.archive_below) else {
             return Err((Miss::Absent, if self.safekeepers.is_empty() { "no safekeepers are configured" } else { "" }.into()));
         };
-        let read = archive.read(at).await.map_err(|error| (Miss::Failed, error.to_string()))?;
-        read.ok_or_else(|| (Miss::Absent, "the bucket has no intact copy of it".into()))
+        let miss = match archive.read(at).await.map_err(|error| (Miss::Failed, error.to_string()))? {
+            Found::Wal(bytes) => return Ok(bytes),
+            Found::Absent => Miss::Absent,
+            Found::Damaged => {
+                self.last_read_at = at;
+                Miss::Damaged
+            }
+        };
+        Err((miss, "the bucket has no intact copy of it".into()))
     }
 
     /// Connects to the present place, or moves on to one of the next if that is quicker. Each place is passed over only once.

@@ -140,6 +140,28 @@ fn no_object_has_the_data_and_the_key_of_a_rotation_restores_it() {
 }
 
 #[test]
+fn restore_takes_a_damaged_chunk_of_wal_for_damage_and_not_for_the_end() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("encrypted-wal"));
+    let safe = Safe::with_key(&cluster);
+    up(&cluster, &safe.options(&store, "key"));
+    let expected = load(&cluster);
+    wait_confirmed(&cluster);
+    lose(&cluster);
+
+    let key = largest(&store, "/wal/");
+    let intact = store.get(&key).unwrap();
+    let mut damaged = intact.clone();
+    damaged[intact.len() / 2] ^= 1;
+    store.put(&key, damaged);
+    let said = exits(1, starting(&cluster, &["restore", "--allow-lag"], &safe.options(&store, "key"))).concat();
+    assert_says(&said, &format!("{} is damaged", key.trim_end_matches(".enc")));
+    store.put(&key, intact);
+    assert!(items(&cluster.json(&["tenant", "recover", "main"])["losses"]).is_empty());
+    cluster.start();
+    assert_eq!(cluster.sql(ROWS), expected);
+}
+
+#[test]
 fn swapped_and_cut_chunks_are_repaired_and_never_served() {
     let (store, cluster) = (Server::start(), Cluster::prepare("chunks"));
     let safe = Safe::with_key(&cluster);
