@@ -17,12 +17,25 @@ use std::time::Duration;
 /// How long the pageserver may take to answer. After that, its journal is read instead.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 
+#[derive(Default)]
+pub(crate) struct Listing {
+    pub branches: Vec<Branch>,
+    /// Why the branches come from the journals, which have neither positions nor replicas nor slots.
+    pub failure: Option<String>,
+}
+
 /// All branches of all tenants: first those of tenant main, and each tenant's in the order in which they were made.
 pub fn branches(cluster: &Cluster) -> Result<Vec<Branch>> {
-    let mut all = asked(&Api::with_patience(cluster.pageserver_http(), PATIENCE))
-        .or_else(|_| journal(cluster).map(|journal| [present(&journal), of_other_machines(cluster)].concat()))?;
-    all.sort_by(|a, b| order(a).cmp(&order(b)));
-    Ok(all)
+    Ok(listing(cluster)?.branches)
+}
+
+pub(crate) fn listing(cluster: &Cluster) -> Result<Listing> {
+    let (mut branches, failure) = match asked(&Api::with_patience(cluster.pageserver_http(), PATIENCE)) {
+        Ok(branches) => (branches, None),
+        Err(error) => ([present(&journal(cluster)?), of_other_machines(cluster)].concat(), Some(error.to_string())),
+    };
+    branches.sort_by(|a, b| order(a).cmp(&order(b)));
+    Ok(Listing { branches, failure })
 }
 
 /// A note if `known` lacks the branches of tenants whose pageservers do not serve them.

@@ -114,6 +114,15 @@ impl Follower {
     }
 }
 
+/// How far a safekeeper knows WAL to be committed. It answers a request for an empty range with a keepalive.
+pub fn commit_lsn(peer: &Peer, identity: Identity, silence: Duration) -> Result<Lsn> {
+    let mut client = Client::connect(peer, Role::WalReader, identity, silence)?;
+    let start = WalStart { from: U64::MAX_VALUE, until: U64::MAX_VALUE, uncommitted: U32::ZERO, reserved: U32::ZERO };
+    client.send(Kind::WalStart, 1, Term(0), |out| start.encode(out))?;
+    let (_, payload) = client.expect(Kind::WalKeepalive, "WalKeepalive")?;
+    Ok(Lsn(WalKeepalive::decode(&payload).map_err(|error| peer.wire(error))?.commit_lsn.get()))
+}
+
 /// Reads a whole segment from a pageserver that has ingested it.
 pub fn read_segment(peer: &Peer, identity: Identity, begin: Lsn, silence: Duration) -> Result<Vec<u8>> {
     let mut client = Client::connect(peer, Role::PageReader, identity, silence)?;

@@ -141,7 +141,7 @@ fn replica_table(branches: &[BranchStatus], width: usize) -> Vec<String> {
         let (label, applied) = (branch_label(&branch.tenant, &branch.name), replica.applied_lsn.to_string());
         let (lag, feedback) =
             (format!("{} ms", replica.lag_ms), replica.xmin.map_or("off".into(), |xmin| format!("xmin {xmin}")));
-        let note = if replica.silent { " (does not report, so it may lag less)" } else { "" };
+        let note = if replica.silent { " (the replica does not report, so its lag may be less)" } else { "" };
         line([&replica.name, &label, &applied, &bytes(replica.lag_bytes), &lag, &feedback]) + note
     });
     [String::new(), line(["REPLICA", "BRANCH", "APPLIED", "BEHIND", "LAG", "FEEDBACK"])].into_iter().chain(rows).collect()

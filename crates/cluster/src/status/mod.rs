@@ -9,6 +9,7 @@ pub mod outlook;
 mod pageservers;
 mod problems;
 mod projects;
+mod replicas;
 mod services;
 
 use crate::cluster::Cluster;
@@ -38,11 +39,13 @@ use std::collections::BTreeMap;
 pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> {
     managed::check_machines(&cluster.machine())?;
     let daemons = daemons::all(cluster);
-    let (known, remark) = match catalogue::branches(cluster) {
-        Ok(known) => (known, String::new()),
-        // Show the processes even if the branches are not known.
-        Err(error) => (Vec::new(), error.to_string()),
-    };
+    let endpoints = cluster.all_endpoints();
+    let ((catalogue::Listing { branches: known, failure }, unreported), remark) =
+        match replicas::list_branches(cluster, &endpoints) {
+            Ok(listed) => (listed, String::new()),
+            // Show the processes even if the branches are not known.
+            Err(error) => (Default::default(), error.to_string()),
+        };
     let states = daemons::states(&daemons, ANSWER_TIMEOUT)?;
     let faults: Vec<_> = daemons.iter().map(daemons::Daemon::fault).collect();
     let working =
@@ -55,7 +58,6 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
         survey.discount(copy.member, copy.timeline);
         problems.push(problems::of_idle_copy(cluster, copy.member, &copy.endpoint));
     }
-    let endpoints = cluster.all_endpoints();
     for endpoint in &endpoints {
         let state = match EndpointState::read(&cluster.machine().paths(endpoint)) {
             Err(error @ EndpointError::Damaged { .. }) => {
@@ -140,7 +142,7 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
             }
         }
     }
-    problems.extend(known.iter().flat_map(problems::of_replicas));
+    problems.extend(replicas::problems(&known, &unreported));
     problems.extend(followers.iter().filter_map(problems::of_follower));
     problems.extend(problems::of_process_monitor(cluster));
     problems.extend(frozen::problems(cluster, &endpoints, &followers));
@@ -156,6 +158,7 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
         report.notices.extend(pageservers::notice(&listing).into_iter().chain(pageservers::stalled_drains(&listing)));
     }
     report.notices.extend(catalogue::gaps(cluster, &known));
+    report.notices.extend(known.iter().flat_map(lost_slot_notices));
     let set = &cluster.settings.safekeepers;
     let moves = api.as_ref().and_then(|_| moves::ask(cluster).ok()?);
     report.notices.extend(moves.and_then(|moves| match moves.serial == Some(set.serial) {
@@ -170,6 +173,11 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
     problems.extend(problems::of_bucket(cluster, bucket.as_ref().map(|bucket| &bucket.status)));
     // This comes last, because the text goes on with the losses.
     problems.extend(shortfall.map(|shortfall| problems::of_shortfall(cluster, &shortfall)));
+    // Any other problem explains the failure better.
+    if let Some(why) = failure.filter(|_| problems.is_empty() && !pageservers.is_empty()) {
+        let what = format!("cannot be listed, so their replicas and slots are not checked: {why}");
+        problems.push(Problem::new("branches", what, "Run the command again, and check the network to the pageserver"));
+    }
     if let Some(cause) = problems::sole_cause(cluster, &problems) {
         problems = vec![cause];
     }
@@ -177,6 +185,14 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
         Status { processes, branches, followers, problems, machines, losses: losses.unwrap_or_default(), bucket, report, remark };
     projects::add_names(cluster, client, &mut status);
     Ok(status)
+}
+
+/// A lost slot is its subscriber's problem, so it does not make the cluster unhealthy.
+fn lost_slot_notices(branch: &Branch) -> impl Iterator<Item = String> {
+    branch.slots.iter().filter(|slot| slot.is_lost).map(|slot| {
+        let of = branch_in_words(&branch.tenant, &branch.name);
+        format!("slot {} of {of} is lost, so its subscriber gets no more changes", slot.name)
+    })
 }
 
 /// The pageserver repairs the objects that it finds damaged, but only the scrub reads confirmed objects again.

@@ -18,7 +18,7 @@ use ironpage_agent_wire::METADATA;
 use ironpage_auth::Denied;
 use ironpage_auth::renewal::NOTICE;
 use ironpage_auth::token;
-use ironpage_endpoint::api::{Branch, Member};
+use ironpage_endpoint::api::Member;
 use ironpage_endpoint::names::branch_in_words;
 use ironpage_endpoint::state::State as EndpointState;
 use ironpage_endpoint::{commands, progress};
@@ -31,8 +31,6 @@ use std::time::{Duration, SystemTime};
 
 /// How long before its end a certificate counts as a problem.
 const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 86_400);
-/// Twice the default of max_standby_streaming_delay, for which replay may wait for a query.
-const REPLICA_LAG_MAX: Duration = Duration::from_secs(60);
 
 /// Something that needs attention. `status --check` fails if there is any.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -342,17 +340,6 @@ pub fn of_branch(tenant: &str, branch: &str, ingest_stopped: &str) -> Problem {
          record itself is the cause, a newer release may know it; `ironpage branch restore` goes back to before it. \
          For a followed branch, use `ironpage branch create --at LSN`, or follow its server anew";
     Problem::new(branch_in_words(tenant, branch), format!("the pageserver takes no more of its WAL: {ingest_stopped}"), way_out)
-}
-
-/// The replicas of a branch that show an old state.
-pub fn of_replicas(branch: &Branch) -> impl Iterator<Item = Problem> {
-    branch.replicas.iter().filter(|replica| Duration::from_millis(replica.lag_ms) > REPLICA_LAG_MAX).map(|replica| {
-        let (of, bytes) = (branch_in_words(&branch.tenant, &branch.name), progress::bytes(replica.lag_bytes));
-        let way_out = "Its log says whether it gets WAL. Replay may also be paused, wait for a query, or lack CPU. A restart of the \
-                       replica begins at the newest state";
-        let what = format!("is {} s and {bytes} of WAL behind {of}", replica.lag_ms / 1000);
-        Problem::new(format!("replica {}", replica.name), what, way_out)
-    })
 }
 
 pub fn of_follower(follower: &FollowerStatus) -> Option<Problem> {

@@ -24,7 +24,7 @@ const LAG_SECONDS: Metric = Metric("endpoint_safekeeper_lag_seconds", "Age of th
 const REPLICA_BYTES: Metric = Metric("endpoint_replica_lag_bytes", "Committed WAL that the replica has not applied.");
 const REPLICA_SECONDS: Metric = Metric(
     "endpoint_replica_lag_seconds",
-    "Age of the oldest WAL that the replica has not applied, or of its last news from the storage.",
+    "Age of the oldest WAL that the replica has not applied, or of its last news from a majority of the safekeepers.",
 );
 
 /// The names in a report, and the metrics that show them. A name that ends with `_ms` is shown in seconds.

@@ -2,6 +2,7 @@
 //! say where the branch's WAL is.
 
 use super::Progress;
+use super::watch::Watch;
 use crate::api::{ApiCode, Branch};
 use crate::creation;
 use crate::error::{Error, Result};
@@ -33,6 +34,7 @@ struct Holder {
     progress: Arc<Progress>,
     /// The branch's safekeepers, for which `specification` has the roster.
     members: Vec<u64>,
+    watch: Watch,
 }
 
 impl Lease {
@@ -44,6 +46,7 @@ impl Lease {
             ids: [place.tenant.to_string(), place.branch.id.to_string()],
             progress: progress.clone(),
             members: members_of(&place.branch),
+            watch: Watch::new(place.identity(), progress),
         };
         let head = holder.renew()?;
         let (is_lost, (running, stopped)) = (Arc::new(AtomicBool::new(false)), channel());
@@ -90,13 +93,17 @@ impl Holder {
         if members_of(&branch) != self.members {
             self.specification.roster = (self.source)()?.roster;
         }
-        let safekeepers =
-            if branch.safekeepers.is_empty() { Vec::new() } else { creation::contacts(&self.specification, &branch)?.peers() };
+        let safekeepers = match branch.safekeepers.is_empty() {
+            true => Vec::new(),
+            false => creation::contacts(&self.specification, &branch)?.reachable().collect(),
+        };
         // This machine's roster may not have a new safekeeper yet.
         if safekeepers.len() == members_of(&branch).len() {
             self.members = members_of(&branch);
         }
-        self.progress.note_branch(branch.last_record_lsn, safekeepers);
+        self.watch.follow(&safekeepers);
+        let peers = safekeepers.into_iter().map(|(_, peer)| peer).collect();
+        self.progress.note_branch(branch.last_record_lsn, &branch.safekeepers, peers);
         Ok(branch.last_record_lsn)
     }
 }

@@ -9,6 +9,7 @@ mod protocol;
 mod running;
 mod sender;
 mod source;
+mod watch;
 
 use crate::basebackup;
 use crate::error::Result;

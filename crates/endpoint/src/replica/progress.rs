@@ -3,7 +3,7 @@
 use ironpage_layout::Lsn;
 use ironpage_storage_api::ReplicaReport;
 use ironpage_storage_client::Peer;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ const MARK_EVERY: Duration = Duration::from_millis(10);
 const MARKS_MAX: usize = 100_000;
 /// While Postgres cannot store or read the next record, its WAL receiver ends at once, or never connects.
 const UNCONNECTED_MAX: Duration = Duration::from_secs(5);
-/// The storage says every second where the branch's WAL ends. After this silence, the replica must assume that it lags.
+/// The safekeepers say every second where the branch's WAL ends. After this silence, the replica must assume that it lags.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// `status` reports a longer lag, but only while the pageserver has the replica's lease, which lasts half of this time.
 const UNREPORTED_LAG_MAX: Duration = Duration::from_secs(60);
@@ -28,15 +28,18 @@ struct Known {
     unconnected_since: Option<Instant>,
     /// Ends of committed WAL that is not applied yet, and since when each is known.
     marks: VecDeque<(Lsn, Instant)>,
-    /// When the safekeepers or the pageserver last said where the committed WAL ends, and when the lease was last renewed.
+    /// The branch's safekeepers, and when each was asked for its last answer about the end of the committed WAL.
+    answers: BTreeMap<u64, Option<Instant>>,
+    /// A majority of them has answered since then, so all WAL that was committed by then is known.
     heard_at: Instant,
+    /// When the lease was last renewed.
     reported_at: Instant,
     /// The pageserver's last record, and the branch's safekeepers, as of the lease's last renewal.
     ingested: Lsn,
     safekeepers: Vec<Peer>,
 }
 
-/// Committed WAL that is not applied yet, and for how long its oldest part is known, or the storage has been silent.
+/// Committed WAL that is not applied yet, and for how long its oldest part is known, or a majority of the safekeepers has been silent.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Lag {
     pub bytes: u64,
@@ -52,6 +55,7 @@ impl Progress {
             xmin,
             unconnected_since: None,
             marks,
+            answers: BTreeMap::new(),
             heard_at: Instant::now(),
             reported_at: Instant::now(),
             ingested: start,
@@ -75,15 +79,21 @@ impl Progress {
         }
     }
 
-    /// `note_committed` has got all that was committed by this time.
-    pub(super) fn note_heard(&self, time: Instant) {
-        let mut known = self.known();
-        known.heard_at = known.heard_at.max(time);
+    pub(super) fn note_answer(&self, member: u64, commit_lsn: Lsn, asked_at: Instant) {
+        self.note_committed(commit_lsn);
+        let known = &mut *self.known();
+        known.answers.entry(member).and_modify(|time| *time = Some(asked_at));
+        let mut times = Vec::from_iter(known.answers.values().copied());
+        times.sort_unstable();
+        if let Some(Some(time)) = times.into_iter().nth_back(known.answers.len() / 2) {
+            known.heard_at = known.heard_at.max(time);
+        }
     }
 
-    /// For how long the pageserver has not answered.
-    pub(super) fn unreported(&self) -> Duration {
-        self.known().reported_at.elapsed()
+    /// The end of the WAL that is known to be committed.
+    pub(super) fn committed(&self) -> Lsn {
+        let known = self.known();
+        known.marks.back().map_or(known.applied, |(lsn, _)| *lsn)
     }
 
     pub(super) fn note_sent(&self, lsn: Lsn) {
@@ -116,17 +126,22 @@ impl Progress {
 
     /// Whether its clients may get an old state, while no operator can see that.
     pub(super) fn is_stale_unseen(&self) -> bool {
-        self.lag().time > UNREPORTED_LAG_MAX && self.unreported() > UNREPORTED_LAG_MAX / 2
+        self.lag().time > UNREPORTED_LAG_MAX && self.known().reported_at.elapsed() > UNREPORTED_LAG_MAX / 2
     }
 
     pub(super) fn note_xmin(&self, xmin: Option<u64>) {
         self.known().xmin = xmin;
     }
 
-    pub(super) fn note_branch(&self, ingested: Lsn, safekeepers: Vec<Peer>) {
+    /// `members` are the safekeepers whose majority each commit needs. `safekeepers` also has those that the branch is moving to.
+    pub(super) fn note_branch(&self, ingested: Lsn, members: &[u64], safekeepers: Vec<Peer>) {
         self.note_committed(ingested);
-        self.note_heard(Instant::now());
         let mut known = self.known();
+        known.answers = members.iter().map(|member| (*member, known.answers.get(member).copied().flatten())).collect();
+        // No primary has ever run on the branch.
+        if members.is_empty() {
+            known.heard_at = Instant::now();
+        }
         (known.ingested, known.safekeepers, known.reported_at) = (ingested, safekeepers, Instant::now());
     }
 
@@ -170,10 +185,22 @@ mod tests {
     fn news_of_wal_after_a_silence_does_not_reset_the_lag() {
         let (progress, silence) = (Progress::new(Lsn(8), None), 2 * SILENCE_MAX);
         progress.known().heard_at -= silence;
-        progress.note_branch(Lsn(16), Vec::new());
+        progress.note_branch(Lsn(16), &[], Vec::new());
         assert!(progress.lag().time >= silence);
         progress.note_sent(Lsn(16));
         progress.note_applied(Lsn(16));
+        assert_eq!(progress.lag(), Lag::default());
+    }
+
+    #[test]
+    fn only_a_majority_of_the_members_ends_a_silence() {
+        let (progress, silence) = (Progress::new(Lsn(8), None), 2 * SILENCE_MAX);
+        progress.known().heard_at -= silence;
+        progress.note_branch(Lsn(8), &[1, 2, 3], Vec::new());
+        for member in [3, 3, 4, 1] {
+            assert!(progress.lag().time >= silence, "before the answer of {member}");
+            progress.note_answer(member, Lsn(8), Instant::now());
+        }
         assert_eq!(progress.lag(), Lag::default());
     }
 }

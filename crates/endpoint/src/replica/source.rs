@@ -11,18 +11,13 @@ use ironpage_layout::lsn::WAL_SEGMENT_SIZE;
 use ironpage_layout::postgres::wal::{Next, Verify, WalStream};
 use ironpage_storage_client::wal::{Follower, read_segment};
 use ironpage_storage_client::{Error, Identity, Peer, Result};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A safekeeper sends something every second.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// A safekeeper is left if it lacks WAL for this long that the pageserver has.
+/// A safekeeper is left if it lacks WAL for this long that is known to be committed.
 const STALL_MAX: Duration = Duration::from_millis(900);
-/// Once the pageserver is silent for this long, an idle replica asks the safekeepers in turn.
-const UNREPORTED_MAX: Duration = Duration::from_secs(2);
-/// It stays with each at least this long.
-const TURN: Duration = Duration::from_millis(500);
 /// The pageserver may have to download the segment.
 const SEGMENT_PATIENCE: Duration = Duration::from_secs(30);
 /// Pause after all sources have failed.
@@ -40,9 +35,6 @@ pub struct WalSource {
     pending: Vec<u8>,
     /// Chooses the safekeeper, and grows with each connection.
     turn: usize,
-    turn_began: Instant,
-    /// When each safekeeper last said that it has no more WAL.
-    idle_at: BTreeMap<String, Instant>,
     /// Failures in a row, when they began, and whether the log has them.
     failures: usize,
     failing_since: Instant,
@@ -61,8 +53,6 @@ impl WalSource {
             pending: Vec::new(),
             // Replicas begin at different safekeepers.
             turn: specification.name.bytes().map(usize::from).sum(),
-            turn_began: Instant::now(),
-            idle_at: BTreeMap::new(),
             failures: 0,
             failing_since: Instant::now(),
             has_complained: false,
@@ -128,35 +118,20 @@ impl WalSource {
         let follower = match &mut self.follower {
             Some(follower) => follower,
             None => {
-                (self.turn, self.turn_began) = (self.turn + 1, Instant::now());
+                self.turn += 1;
                 self.follower.insert(Follower::start(&peers[self.turn % peers.len()], self.identity, from, SILENCE_MAX)?)
             }
         };
         let (wal, commit_lsn) = follower.receive()?;
         self.progress.note_committed(commit_lsn);
         if !wal.is_empty() {
-            self.progress.note_heard(Instant::now());
             self.behind_since = None;
-        } else if self.progress.ingested() <= from {
-            self.idle_at.insert(follower.name().into(), Instant::now());
+        } else if self.progress.committed() <= from {
             self.note_success();
-            self.confirm_idle(peers);
         } else if self.behind_since.get_or_insert_with(Instant::now).elapsed() > STALL_MAX {
-            return Err(Error::Wal { peer: follower.name().into(), from, why: "it lacks WAL that the pageserver has".into() });
+            return Err(Error::Wal { peer: follower.name().into(), from, why: "it lacks WAL that is committed".into() });
         }
         Ok(wal)
-    }
-
-    /// One safekeeper may be cut off from the primary, but every majority has one that takes part in each commit.
-    fn confirm_idle(&mut self, peers: &[Peer]) {
-        let mut times = Vec::from_iter(peers.iter().filter_map(|peer| self.idle_at.get(&peer.name)));
-        times.sort_unstable();
-        if let Some(time) = times.into_iter().nth_back(peers.len() / 2) {
-            self.progress.note_heard(*time);
-        }
-        if peers.len() > 1 && self.progress.unreported() > UNREPORTED_MAX && self.turn_began.elapsed() > TURN {
-            self.disconnect();
-        }
     }
 
     fn read_archive(&mut self, from: Lsn) -> Result<Vec<u8>> {

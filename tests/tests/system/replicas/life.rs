@@ -50,6 +50,34 @@ fn a_replica_that_is_a_minute_behind_is_a_problem() {
     wait_until("the problem is gone", MINUTE, || cluster.json(&["status"])["problems"][0].is_null());
 }
 
+#[test]
+fn a_replica_counts_lag_while_it_hears_only_the_pageserver_and_one_safekeeper() {
+    let cluster = Cluster::up("replica-island");
+    start(&cluster);
+    let lag_ms = || {
+        let branch: serde_json::Value =
+            serde_json::from_str(&cluster.http("GET", "/v1/tenants/main/branches/main", "").body).unwrap();
+        branch["replicas"][0]["lag_ms"].as_u64().unwrap()
+    };
+    let frozen = [0, 1].map(|number| cluster.nth("safekeeper", number).pid.unwrap());
+    frozen.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
+    wait_until("the lag grows", MINUTE, || lag_ms() > 6000);
+    signal(frozen[0], libc::SIGCONT);
+    wait_until("a majority ends the lag", MINUTE, || lag_ms() == 0);
+    signal(frozen[1], libc::SIGCONT);
+}
+
+#[test]
+fn a_replica_that_runs_without_reporting_is_a_problem() {
+    let cluster = Cluster::up("replica-unreported");
+    start(&cluster);
+    let supervisor = crate::control::parent_of(cluster.process("postgres", "r").pid.unwrap());
+    signal(supervisor, libc::SIGSTOP);
+    wait_until("status names it", MINUTE, || cluster.must(&["status"]).contains("replica r: runs, but does not report"));
+    signal(supervisor, libc::SIGCONT);
+    wait_until("the problem is gone", MINUTE, || cluster.json(&["status"])["problems"][0].is_null());
+}
+
 /// Starts a replica, and freezes the pageserver and that many safekeepers. Returns their pids, and the replica's log.
 fn freeze_storage(cluster: &Cluster, safekeepers: usize) -> (Vec<i32>, std::path::PathBuf) {
     cluster.sql("create table t as select 1 id");
