@@ -195,14 +195,15 @@ async fn of_organisation(db: &Session, caller: &Caller, input: &Input, scope: &m
 }
 
 impl Scope {
-    /// The backup of a restore has the only copy of what a branch has lost, so it counts like that branch. The source of a
-    /// masked branch has the original rows, so nobody may use it.
+    /// The backup of a restore has the only copy of what a branch has lost, so it counts like that branch. A deleted branch
+    /// comes back protected, so it counts as protected meanwhile. The source of a masked branch has the original rows, so nobody may use it.
     pub async fn check_protection(&self, db: &Session, branch: &rows::Branch) -> Result<()> {
         if branch.source_of.is_some() {
             return branch.check_loaded();
         }
         let query = "WITH RECURSIVE origins AS (SELECT * FROM branches WHERE id = $1 \
-            UNION SELECT b.* FROM branches b JOIN origins o ON b.id = o.backup_of) SELECT name FROM origins WHERE protected";
+            UNION SELECT b.* FROM branches b JOIN origins o ON b.id = o.backup_of) SELECT name FROM origins \
+            WHERE protected OR deleted_at IS NOT NULL";
         match db.column::<String>(query, &[&branch.id]).await?.pop() {
             Some(name) => {
                 self.require(Admin, &format!("change or connect to the protected branch {} and its backups", quoted(&name)))

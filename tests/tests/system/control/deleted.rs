@@ -90,6 +90,20 @@ fn a_project_refuses_everybody_while_it_is_deleted_and_comes_back_as_it_was() {
 }
 
 #[test]
+fn the_backup_of_a_deleted_branch_is_only_for_admins() {
+    let platform = Platform::shared();
+    let organisation = platform.organisation("deleted-backup");
+    let main = platform.project_from(&json!({ "name": "shop", "organisation": "deleted-backup" }));
+    let developer = platform.caller(&platform.key).key(&organisation, json!({ "name": "developer" }));
+    let staging = platform.branch(&main, &json!({ "name": "staging" }));
+    let start = platform.get(&staging.branch_path)["storage"]["start_lsn"].clone();
+    platform.must("POST", &format!("{}/restore", staging.branch_path), &json!({ "at_lsn": start, "backup_name": "backup" }));
+    protect(platform, &staging.branch_path, &[true, false]);
+    platform.must("DELETE", &format!("{}?keep_children=true", staging.branch_path), &NONE);
+    developer.is_refused("POST", &format!("{}/branches/backup/endpoints", main.path), NONE, (403, "its backups"));
+}
+
+#[test]
 fn a_branch_that_has_been_protected_comes_back_protected_and_with_its_children() {
     let platform = Platform::shared();
     let organisation = platform.organisation("undelete-branch");
