@@ -1,9 +1,10 @@
 //! Calls to the pageserver. A project is a tenant that is named by the project's id.
 
 use crate::app::App;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, quoted};
 use crate::fault;
 use crate::store::rows;
+use crate::values::PointInTime;
 use ironpage_control_api::Code;
 use ironpage_endpoint::api::Api;
 use ironpage_endpoint::error::{Error as HostError, Result as HostResult};
@@ -79,9 +80,24 @@ pub async fn catalog(app: &App, branch: &rows::Branch, through: Option<&rows::En
     ask(app, &branch.project_id, read).await
 }
 
+/// Refuses a moment that the storage has, but at which the server was still preparing the branch.
+pub async fn refuse_too_early(app: &App, branch: &rows::Branch, at: Option<PointInTime>) -> Result<()> {
+    let Some(at) = at else { return Ok(()) };
+    refuse_before_project(app, branch, at).await?;
+    let query = "SELECT loaded_lsn::text FROM branches WHERE id = $1 AND loaded_lsn IS NOT NULL";
+    let Some(loaded) = app.db().await?.column::<String>(query, &[&branch.id]).await?.pop() else { return Ok(()) };
+    let end = loaded.parse().map_err(|_| Error::internal(format!("the load's end {loaded} is no LSN")))?;
+    if stored_point(app, branch, at).await?.lsn >= end {
+        return Ok(());
+    }
+    let name = quoted(&branch.name);
+    let message = format!("the data of branch {name} was still being loaded at that point; give a later one, from LSN {end} on");
+    Err(Error::new(Code::OutOfRange, message))
+}
+
 /// The storage takes such a time for the output of initdb, which has none of the project's roles and databases.
-pub async fn refuse_before_project(app: &App, branch: &rows::Branch, at: Option<crate::values::PointInTime>) -> Result<()> {
-    let Some(crate::values::PointInTime::TimeUs(time_us)) = at else { return Ok(()) };
+async fn refuse_before_project(app: &App, branch: &rows::Branch, at: PointInTime) -> Result<()> {
+    let PointInTime::TimeUs(time_us) = at else { return Ok(()) };
     let created = app.db().await?.project(&branch.project_id).await?.created_at.0;
     match created.parse::<jiff::Timestamp>().is_ok_and(|created| time_us < created.as_microsecond()) {
         true => Err(Error::new(Code::OutOfRange, format!("the project was created at {created}; give a later time"))),
@@ -90,8 +106,12 @@ pub async fn refuse_before_project(app: &App, branch: &rows::Branch, at: Option<
 }
 
 /// Refuses a moment that the branch's history lacks.
-pub async fn point(app: &App, branch: &rows::Branch, at: crate::values::PointInTime) -> Result<ironpage_storage_api::Point> {
-    refuse_before_project(app, branch, Some(at)).await?;
+pub async fn point(app: &App, branch: &rows::Branch, at: PointInTime) -> Result<ironpage_storage_api::Point> {
+    refuse_too_early(app, branch, Some(at)).await?;
+    stored_point(app, branch, at).await
+}
+
+async fn stored_point(app: &App, branch: &rows::Branch, at: PointInTime) -> Result<ironpage_storage_api::Point> {
     let name = branch.storage_name.clone();
     ask(app, &branch.project_id, move |api, tenant| api.point(tenant, &name, at.into())).await
 }

@@ -170,6 +170,10 @@ fn create_if_missing(scope: &Scope<'_>, new: &NewBranch, at: Option<At>, format:
 
 /// Does `work`. If that fails while the branch is being deleted, waits for the end of that, and does it again.
 fn after_deletion<T>(scope: &Scope<'_>, name: &str, work: impl Fn() -> Result<T>) -> Result<T> {
+    // Without a branch, a conflict is the failure of the work itself, such as a load, which must not run twice.
+    if unless(Code::NotFound, scope.branch(name))?.is_none() {
+        return work();
+    }
     if let Some(done) = unless(Code::Conflict, work())? {
         return Ok(done);
     }

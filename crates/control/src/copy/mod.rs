@@ -14,16 +14,23 @@ use crate::error::{Error, Result, quoted};
 use crate::sql::{Login, Postgres};
 use crate::store::rows;
 use crate::tools::Tools;
-use crate::{definitions, fault, passwords, postgres_settings};
+use crate::{definitions, fault, passwords, postgres_settings, storage};
 use globals::{Globals, Loader};
 use ironpage_control_api::{Data, MaskingRule};
-use masks::Key;
+use masks::Masker;
 use std::collections::BTreeMap;
+use tables::Transfer;
 
 /// Begins anew after an earlier attempt. That has loaded only what the target may have.
 pub async fn run(app: &App, source: &rows::Branch, target: &rows::Branch, rules: &[MaskingRule]) -> Result<()> {
     if target.endpoint_id.is_none() {
         return Err(Error::conflict(format!("branch {} was deleted or has expired during its load", quoted(&target.name))));
+    }
+    if !storage::has_branch(app, source).await? {
+        let name = quoted(&target.name);
+        return Err(Error::conflict(format!(
+            "the cluster was restored to a time during the load of branch {name}. Create it again"
+        )));
     }
     let (reader, first_role) = (Postgres::of(app, source).await?, &target.first_role);
     let globals = Globals::read(&reader, first_role).await?;
@@ -37,16 +44,17 @@ pub async fn run(app: &App, source: &rows::Branch, target: &rows::Branch, rules:
 
     copy_settings(app, &reader, target).await?;
     drop(reader);
-    let (loader, key) = (Loader::new()?, Key::new()?);
+    let (loader, mut masker) = (Loader::new()?, Masker::new(plans.values().flatten().flat_map(Transfer::masks))?);
     globals.begin(app, target, &loader).await?;
     for database in &globals.databases {
         let from = Tools { app, branch: source, login: Login::administrator(database) };
         let to = Tools { app, branch: target, login: loader.login(database) };
         let load = async {
+            tables::drop_column_versions(&from).await?;
             let schema = from.dump_schema("custom").await?;
             to.restore(&schema, "pre-data").await?;
             if let Some(plan) = plans.get(database) {
-                fault::around("the copy of rows", tables::copy(&from, &to, plan, &key)).await?;
+                fault::around("the copy of rows", tables::copy(&from, &to, plan, &mut masker)).await?;
             }
             to.restore(&schema, "post-data").await?;
             tables::refresh_views(&from, &to).await?;
@@ -55,7 +63,16 @@ pub async fn run(app: &App, source: &rows::Branch, target: &rows::Branch, rules:
         load.await.map_err(|error| Error::new(error.code, format!("cannot load database {}: {error}", quoted(database))))?;
     }
     globals.finish(app, target, &loader).await?;
-    passwords::set_first(app, target, source.parent_id.as_deref()).await
+    passwords::set_first(app, target, source.parent_id.as_deref()).await?;
+    mark_end(app, target).await
+}
+
+/// A time leads to the last commit before it. The mark has a commit of its own, so every later time is past the mark.
+async fn mark_end(app: &App, target: &rows::Branch) -> Result<()> {
+    let mark = "SELECT pg_logical_emit_message(true, 'ironpage-load', '')::text";
+    let lsn = Postgres::of(app, target).await?.texts(mark, &[]).await?.pop();
+    let statement = "UPDATE branches SET loaded_lsn = $2::text::pg_lsn WHERE id = $1";
+    app.db().await?.change(statement, &[&target.id, &lsn]).await.map(drop)
 }
 
 /// Extensions may need their libraries preloaded.

@@ -1,6 +1,6 @@
 //! Copies the rows of one database through their masks, and its sequences. Also fills its materialized views.
 
-use super::masks::{self, ColumnMask, Key, Type};
+use super::masks::{ColumnMask, Masker, Type};
 use crate::app::App;
 use crate::error::{Error, Result, quoted};
 use crate::sql::{self, Login, Postgres};
@@ -20,7 +20,7 @@ const SESSION: &str = "SELECT pg_catalog.set_config(name, value, false) FROM pg_
     ('statement_timeout', '0'), ('lock_timeout', '0'), ('transaction_timeout', '0'), ('client_connection_check_interval', '1000'),
     ('session_replication_role', 'replica')) wanted (name, value) USING (name)";
 
-/// The relations that pg_dump creates. Those of extensions get their rows from the extension's script.
+/// Selects the relations that pg_dump creates. It leaves out those of extensions, because an extension's script fills its tables.
 const OWN: &str = "WITH RECURSIVE own AS (SELECT c.*, nspname, format('%I.%I', nspname, relname) AS name
         FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname !~ '^pg_' AND nspname <> 'information_schema'
         AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e'))";
@@ -67,6 +67,12 @@ pub struct Transfer {
     what: String,
     /// One for each of those columns.
     masks: Vec<Option<ColumnMask>>,
+}
+
+impl Transfer {
+    pub fn masks(&self) -> impl Iterator<Item = &ColumnMask> {
+        self.masks.iter().flatten()
+    }
 }
 
 pub async fn open(app: &App, branch: &rows::Branch, login: Login<'_>) -> Result<Postgres> {
@@ -124,10 +130,17 @@ pub fn misfit(rule: &MaskingRule, why: &str) -> Error {
     Error::conflict(format!("the masking rule for {target} does not fit: {why}. An admin has to change or remove the rule"))
 }
 
-pub async fn copy(from: &Tools<'_>, to: &Tools<'_>, plan: &[Transfer], key: &Key) -> Result<()> {
+/// Some minor releases of Postgres give each new column the option `pg_attver`. Earlier ones dump it, but cannot load it.
+pub async fn drop_column_versions(from: &Tools<'_>) -> Result<()> {
+    let statement = "UPDATE pg_attribute SET attoptions = (SELECT array_agg(it) FROM unnest(attoptions) it WHERE it !~ '^pg_attver=') \
+        WHERE EXISTS (SELECT FROM unnest(attoptions) it WHERE it ~ '^pg_attver=')";
+    open(from.app, from.branch, from.login).await?.change(statement).await
+}
+
+pub async fn copy(from: &Tools<'_>, to: &Tools<'_>, plan: &[Transfer], masker: &mut Masker) -> Result<()> {
     let (source, target) = (open(from.app, from.branch, from.login).await?, open(to.app, to.branch, to.login).await?);
     for transfer in plan {
-        let copied = copy_rows(&source, &target, transfer, key).await;
+        let copied = copy_rows(&source, &target, transfer, masker).await;
         copied.map_err(|error| Error::new(error.code, format!("in {}: {error}", transfer.what)))?;
     }
     let mut statements = Vec::new();
@@ -139,13 +152,13 @@ pub async fn copy(from: &Tools<'_>, to: &Tools<'_>, plan: &[Transfer], key: &Key
     target.change(&statements.join(";")).await
 }
 
-async fn copy_rows(source: &Postgres, target: &Postgres, Transfer { what, masks }: &Transfer, key: &Key) -> Result<()> {
+async fn copy_rows(source: &Postgres, target: &Postgres, Transfer { what, masks }: &Transfer, masker: &mut Masker) -> Result<()> {
     let mut rows = pin!(source.client().copy_out(&format!("COPY {what} TO STDOUT")).await.map_err(without_values)?);
     let mut sink = pin!(target.client().copy_in(&format!("COPY {what} FROM STDIN")).await.map_err(without_values)?);
     let mut batch = Vec::new();
     // Each message of the server is one row (Postgres's manual, "COPY Operations").
     while let Some(row) = rows.try_next().await.map_err(without_values)? {
-        masks::apply(&row, masks, key, &mut batch)?;
+        masker.apply(&row, masks, &mut batch)?;
         if batch.len() >= BATCH_BYTES {
             sink.send(Bytes::from(std::mem::take(&mut batch))).await.map_err(without_values)?;
         }

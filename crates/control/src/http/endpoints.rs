@@ -106,8 +106,8 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
 
 /// Makes the endpoint's snapshot for a moment, because its starts must find exactly the same point.
 async fn find_moment(app: &App, branch: rows::Branch, id: &str, at: Option<values::PointInTime>) -> Result<wire::PointInTime> {
-    storage::refuse_before_project(app, &branch, at).await?;
     check_ready(&branch)?;
+    storage::refuse_too_early(app, &branch, at).await?;
     let (id, from) = (id.to_string(), branch.storage_name.clone());
     let found = storage::change(app, &branch.project_id, move |api, tenant| {
         let snapshot = lease::create(api, tenant, &id, &from, at.map(Into::into))?.branch;

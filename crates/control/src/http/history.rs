@@ -135,14 +135,19 @@ pub async fn get_moment(call: Call) -> Result<Json<Moment>> {
     let at = values::moment(lsn.as_deref(), time.as_deref())?.ok_or_else(|| Error::invalid("give lsn or time"))?;
     let (project, branch) = call.branch().await?;
     branch.check_created()?;
+    let name = branch.storage_name.clone();
     let moment = storage::ask(&call.app, &project.id, move |api, tenant| match at {
-        values::PointInTime::Lsn(lsn) => {
-            api.time_of_lsn(tenant, &branch.storage_name, lsn).map(|found| (lsn, Some(found.timestamp_us)))
-        }
+        values::PointInTime::Lsn(lsn) => api.time_of_lsn(tenant, &name, lsn).map(|found| (lsn, Some(found.timestamp_us))),
         values::PointInTime::TimeUs(time) => {
-            api.lsn_of_time(tenant, &branch.storage_name, time).map(|found| (found.lsn, found.last_commit_timestamp_us))
+            api.lsn_of_time(tenant, &name, time).map(|found| (found.lsn, found.last_commit_timestamp_us))
         }
     });
-    let (lsn, time) = moment.await?;
+    let (lsn, time) = match (moment.await, at) {
+        // The history may have that LSN, but no commit up to it.
+        (Err(Error { code: Code::OutOfRange | Code::NotFound, .. }), values::PointInTime::Lsn(lsn)) => {
+            storage::point(&call.app, &branch, at).await.map(|_| (lsn, None))?
+        }
+        (moment, _) => moment?,
+    };
     Ok(Json(Moment { lsn: lsn.to_string(), committed_at: time.and_then(values::time_of_us) }))
 }

@@ -28,10 +28,11 @@ pub async fn list_roles(request: Request) -> Answer {
     )
 }
 
-/// On Neon, a role that the API creates is a member of neon_superuser.
+/// On Neon, a role that the API creates is a member of neon_superuser, which reads and writes all tables.
 pub async fn create_role(mut request: Request) -> Answer {
     let (name, can_login) = (request.require("role.name")?, request.take("role.no_login")? != Some(true));
-    let new = NewRole { name, can_login: Some(can_login), member_of: vec![OWNER_ROLE.into()], ..NewRole::default() };
+    let member_of = [OWNER_ROLE, "pg_read_all_data", "pg_write_all_data"].map(String::from).into();
+    let new = NewRole { name, can_login: Some(can_login), member_of, ..NewRole::default() };
     let (backend, branch) = begin(request).await?;
     created(changed_role(&branch, backend.change(Method::POST, &format!("{}/roles", path_of(&branch)), new).await?))
 }

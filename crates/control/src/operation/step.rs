@@ -360,6 +360,7 @@ async fn create_branch(app: &App, branch: &rows::Branch, parent_id: &str, at: Op
         None => {}
     }
     let parent = app.db().await?.branch_by_id(parent_id).await?;
+    storage::refuse_too_early(app, &parent, at).await?;
     let new = NewBranch::new(&branch.storage_name, Kind::Branch, &parent.storage_name, at.map(Into::into));
     storage::change(app, &branch.project_id, move |api, tenant| api.create_branch(tenant, &new)).await.map(drop)
 }

@@ -182,7 +182,7 @@ impl Session {
 
     /// Gives a new branch what `from_id` knows of the server that its data comes from.
     pub async fn inherit_source(&self, id: &str, from_id: &str) -> Result<()> {
-        let columns = "source_id, own_role, own_database, first_role_is_new, first_database_is_new";
+        let columns = "source_id, own_role, own_database, first_role_is_new, first_database_is_new, loaded_lsn";
         let statement = format!("UPDATE branches SET ({columns}) = (SELECT {columns} FROM branches WHERE id = $2) WHERE id = $1");
         self.change(&statement, &[&id, &from_id]).await.map(drop)
     }
@@ -209,7 +209,9 @@ impl Branch {
     /// `what` is like "deleted" or "reset".
     pub fn check_unprotected(&self, what: &str) -> Result<()> {
         let message = format!("branch {} is protected, so it cannot be {what}. Set protected to false first", quoted(&self.name));
-        if self.protected { Err(Error::new(Code::Protected, message)) } else { Ok(()) }
+        // A branch that is being loaded cannot be unprotected, and has no data of its own yet.
+        let is_loading = !self.is_created && self.data != Data::All;
+        if self.protected && !is_loading { Err(Error::new(Code::Protected, message)) } else { Ok(()) }
     }
 
     /// A protected branch is unprotected before its deletion, so that it has once been protected must be enough.

@@ -5,7 +5,7 @@ use crate::error::{Error, Result};
 use serde::Deserialize;
 
 /// A released migration never changes. The schema's version is the number of those that have run.
-const MIGRATIONS: [&str; 7] = [
+const MIGRATIONS: [&str; 8] = [
     include_str!("1.sql"),
     concat!(include_str!("2/accounts.sql"), include_str!("2/usage.sql")),
     include_str!("3.sql"),
@@ -13,6 +13,7 @@ const MIGRATIONS: [&str; 7] = [
     include_str!("5.sql"),
     include_str!("6.sql"),
     include_str!("7.sql"),
+    include_str!("8.sql"),
 ];
 /// "ironpage" in ASCII.
 const LOCK: i64 = 0x6972_6f6e_7061_6765;

@@ -24,9 +24,10 @@ fn case<'a>(method: &'static str, path: &str, body: Value, has_happened: impl Fn
 
 /// The short form's points: after the role is created, in the middle of an undo, and after the storage has switched.
 const SHORT: [(&str, u64); 4] = [("create_project", 18), ("failing_branch", 20), ("reset_branch", 22), ("restore_branch", 16)];
-const KINDS: [&str; 24] = [
+const KINDS: [&str; 25] = [
     "create_project",
     "create_branch",
+    "masked_branch",
     "failing_branch",
     "reset_branch",
     "restore_branch",
@@ -171,6 +172,13 @@ fn prepare<'a>(platform: &'a Platform, main: &'a Project, kind: &str, name: &'a 
             })
         }
         "create_branch" => case("POST", &branches, named, move || exists(&branch) && query(&branch, "", "table t") == "parent"),
+        "masked_branch" => {
+            platform.sql(&platform.project(name).uri, "create table t as select 'secret' as v");
+            let rules = json!({ "set": [{ "target": { "table": "t", "column": "v" }, "mask": "value", "value": "masked" }] });
+            platform.call("PATCH", &format!("{project}/branches/main/masking-rules"), &rules);
+            let (branches, branch) = (format!("{project}/branches"), format!("{project}/branches/{name}"));
+            case("POST", &branches, named, move || exists(&branch) && query(&branch, "", "table t") == "masked")
+        }
         "failing_branch" => {
             // The control plane cannot set the new branch's passwords, which is its last step.
             let parent = platform.project_from(&json!({ "name": name, "superuser": true }));

@@ -2,7 +2,7 @@
 
 use super::MINUTE;
 use ironpage_tests::platform::text;
-use ironpage_tests::{Platform, Project, eventually, wait_until};
+use ironpage_tests::{Cluster, Platform, Project, eventually, wait_until};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -99,21 +99,26 @@ fn masked_values_are_equal_where_their_originals_are_with_or_without_case_and_pa
     let masks = ["hash", "email", "scramble"];
     for mask in masks {
         let table = format!(
-            "create table {mask} as select v::citext c, v t, v::char(40) p \
+            "create table {mask} as select v::citext c, v t, v::char(40) p, v::varchar(24) s \
             from unnest(array['ada.lovelace', 'Ada.Lovelace', 'ADA.LOVELACE', 'alan.turing']) v"
         );
         platform.sql(&project.uri, &table);
-        for column in ["c", "t", "p"] {
+        for column in ["c", "t", "p", "s"] {
             cli(&format!("mask set {mask} {column} --with {mask}"));
         }
     }
-    assert_eq!(cli("mask list").matches("app.public.").count(), 9);
+    assert_eq!(cli("mask list").matches("app.public.").count(), 12);
     let masked = platform.branch(&project, &json!({ "name": "masked" }));
     for mask in masks {
-        let counts = ["a.c = b.c", "lower(a.t) = lower(b.t)", "a.t = b.t", "a.t = b.c", "a.t = b.p", "a.t ~* 'lovelace'"]
-            .map(|condition| format!("count(*) filter (where {condition})"));
+        let counts =
+            ["a.c = b.c", "lower(a.t) = lower(b.t)", "a.t = b.t", "a.t = b.c", "a.t = b.p", "a.t = b.s", "a.t ~* 'lovelace'"]
+                .map(|condition| format!("count(*) filter (where {condition})"));
         let query = format!("select {} from {mask} a, {mask} b", counts.join(", "));
-        assert_eq!([&project, &masked].map(|it| platform.sql(&it.uri, &query)), ["10|10|4|4|4|12", "10|10|4|4|4|0"], "{mask}");
+        assert_eq!(
+            [&project, &masked].map(|it| platform.sql(&it.uri, &query)),
+            ["10|10|4|4|4|4|12", "10|10|4|4|4|4|0"],
+            "{mask}"
+        );
     }
 }
 
@@ -181,6 +186,41 @@ fn a_rule_that_does_not_fit_fails_the_creation_and_shows_no_row() {
         let path = format!("{}/masking-rules", project.branch_path);
         assert_eq!(platform.call("PATCH", &path, &json!({ "remove": [rule["target"]] })), (200, json!({ "rules": [] })));
     }
+}
+
+#[test]
+fn if_not_exists_does_not_repeat_a_failed_load() {
+    let platform = Platform::shared();
+    let project = platform.project("one-load");
+    set_rules(platform, &project, &[rule("gone", "", "no_rows")]);
+    platform.cluster.must_fail(1, &["branch", "create", "bad", "--if-not-exists", "--project", "one-load"]);
+    let operations = platform.get("/v1/operations?project=one-load");
+    assert_eq!(operations["operations"].as_array().unwrap().iter().filter(|it| it["state"] == "failed").count(), 1);
+}
+
+#[test]
+fn a_point_in_time_during_the_load_is_refused_also_through_a_child() {
+    let platform = Platform::shared();
+    let project = platform.project("half loaded");
+    platform.sql(&project.uri, "create table t as select 'secret' v");
+    set_rules(platform, &project, &[rule("t", "v", "null")]);
+    let masked = platform.branch(&project, &json!({ "name": "masked" }));
+    let after = platform.sql(&masked.uri, "select to_json(now()) #>> '{}'");
+    let child = platform.branch(&project, &json!({ "name": "child", "parent": "masked" }));
+    let start = platform.get(&masked.branch_path)["storage"]["start_lsn"].clone();
+    let during = platform.sql(&masked.uri, &format!("select '{}'::pg_lsn + 1000", text(&start)));
+
+    let (admin, branches, refusal) =
+        (platform.caller(&platform.key), format!("{}/branches", project.path), (422, "still being loaded at that point"));
+    for (name, branch) in [("masked", &masked), ("child", &child)] {
+        admin.is_refused("POST", &branches, json!({ "name": "b", "parent": name, "at_lsn": during }), refusal);
+        for route in ["restore", "endpoints"] {
+            admin.is_refused("POST", &format!("{}/{route}", branch.branch_path), json!({ "at_lsn": during }), refusal);
+        }
+    }
+    platform.must("POST", &format!("{}/restore", child.branch_path), &json!({ "at_time": after }));
+    let uri = platform.get(&format!("{}/connection", child.branch_path))["uri"].clone();
+    assert_eq!(platform.sql(text(&uri), "select count(*), count(v) from t"), "1|0");
 }
 
 #[test]
@@ -254,7 +294,8 @@ fn slow_to_load(platform: &Platform, project: &Project, seconds: u32) {
 
 /// Returns the answer to the creation once its load waits.
 fn begin_slow(platform: &Platform, project: &Project) -> Value {
-    let (status, made) = platform.call("POST", &format!("{}/branches", project.path), &json!({ "name": "slow" }));
+    let (status, made) =
+        platform.call("POST", &format!("{}/branches", project.path), &json!({ "name": "slow", "protected": true }));
     assert_eq!(status, 202, "{made}");
     let log = platform.cluster.dir.join(format!("logs/postgres-{}.log", text(&made["endpoint"]["id"])));
     wait_until("the rows are being loaded", MINUTE, || {
@@ -291,6 +332,32 @@ fn a_long_load_holds_up_no_other_operation_hides_its_source_and_ends_with_a_dele
     assert_eq!(end_of(platform, &made)["state"], "failed");
     platform.must("POST", "/v1/deleted-projects/shop/undelete", &json!({}));
     assert_eq!((names(platform, &project), &platform.get("/v1/check")["differences"]), (vec!["main".into()], &json!([])));
+}
+
+#[test]
+fn a_load_fails_after_a_restore_of_the_cluster_to_a_time_during_it() {
+    let platform = Platform::up("masked-old", &[]);
+    let project = platform.project("shop");
+    slow_to_load(&platform, &project, 8);
+    let made = begin_slow(&platform, &project);
+    let during = platform.sql(&project.uri, "select to_json(now()) #>> '{}'");
+    assert_eq!(end_of(&platform, &made)["state"], "succeeded");
+    platform.cluster.must(&["down"]);
+
+    let (new, old) = (Cluster::prepare("masked-restored"), platform.cluster.dir.join("bucket"));
+    new.must(&[
+        "restore",
+        "--tls",
+        "--bucket",
+        old.to_str().unwrap(),
+        "--at",
+        &during,
+        "--port-base",
+        &new.port_base.to_string(),
+    ]);
+    let restored = Platform::on(new, &[]);
+    assert!(text(&end_of(&restored, &made)["error"]["message"]).contains("Create it again"));
+    assert!(!names(&restored, &project).iter().any(|name| name == "slow" || name.starts_with("source-of-")));
 }
 
 #[test]

@@ -72,6 +72,11 @@ fn control_planes_of_earlier_releases_keep_their_projects_and_finish_their_opera
                 assert_eq!(platform.sql(text(&uri), "table t"), "hidden");
             }
         }
+        if note.ends_with("control-2027-01-04-loads.txt") {
+            let masked = "/v1/projects/shop/branches/masked";
+            let start = json!({ "at_lsn": platform.get(masked)["storage"]["start_lsn"] });
+            platform.caller(&platform.key).is_refused("POST", &format!("{masked}/restore"), start, (422, "still being loaded"));
+        }
         // This release had no meter. Its layers count from the upgrade on, and the megabytes of WAL that it wrote do not.
         if note.ends_with("control-2026-12-26.txt") {
             let usage = &platform.get("/v1/projects/shop/usage?branch=main&step=month")["usage"][0];

@@ -137,14 +137,7 @@ impl Review {
             (None, Some(lsn)) => format!("lsn={}", text::escaped(lsn)),
             _ => return Err(Error::new(Code::Invalid, "give either a time or an LSN")),
         };
-        let moment = match (visit.api.get(&format!("{path}/moment?{point}")).await, &lsn) {
-            // The history may have no commit up to there. The restore itself checks the LSN.
-            (Err(Error { code: Code::OutOfRange | Code::NotFound, .. }), Some(lsn)) => {
-                Moment { lsn: lsn.clone(), committed_at: None }
-            }
-            (moment, _) => moment?,
-        };
-        Ok(Review { time, lsn, moment })
+        Ok(Review { time, lsn, moment: visit.api.get(&format!("{path}/moment?{point}")).await? })
     }
 }
 
