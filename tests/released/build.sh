@@ -16,10 +16,13 @@ if [ ! -d "$programs" ]; then
     (
         cd "$work"
         export CARGO_TARGET_DIR=$work/target PG_CONFIG=${PG_CONFIG:-/usr/lib/postgresql/15/bin/pg_config}
-        cargo build --locked --profile ci -p ironpage -p ironpage-safekeeper -p ironpage-pageserver -p ironpage-compute
+        # These have the names of their crates. The earliest releases have no control plane.
+        names=(ironpage)
+        ! grep -q ironpage-control Cargo.lock || names+=(ironpage-control ironpage-proxy)
+        cargo build --locked --profile ci "${names[@]/#/--package=}" -p ironpage-safekeeper -p ironpage-pageserver -p ironpage-compute
         make --no-print-directory -s -C compute-ext CARGO=: PROFILE=ci SO=../programs/ironpage.so
         make --no-print-directory -s -C pageserver/redo-worker
-        cp target/ci/{ironpage,safekeeper,pageserver} pageserver/redo-worker/redo.so programs
+        cp "${names[@]/#/target/ci/}" target/ci/{safekeeper,pageserver} pageserver/redo-worker/redo.so programs
     ) >&2
     mv "$work/programs" "$programs"
     rm -rf "$work"

@@ -1,7 +1,7 @@
 //! `ironpage restart` replaces the processes of a cluster one after the other, while clients write.
 
 use crate::safekeepers::{assert_settled, replace};
-use ironpage_tests::{Cluster, Outcome, Session, alive, wait_until};
+use ironpage_tests::{Cluster, Outcome, Session, alive, postgres, wait_until};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,8 +11,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// The release to upgrade from. It has no bucket, no roster and no TLS.
-const EARLIER: &str = "d86d249";
+/// This release has no bucket, no roster and no TLS.
+const FIRST_RELEASE: &str = "d86d249";
+/// This one has all of them, and a control plane.
+const LAST_RELEASE: &str = "9a0ac03";
 const MINUTE: Duration = Duration::from_secs(60);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
@@ -20,7 +22,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 fn a_restart_under_load_loses_no_commit() {
     let cluster = Cluster::prepare("rolling-restart");
     cluster.must(&["up", "--detach", "--port-base", &cluster.port_base.to_string()]);
-    let writers = [Writer::start(cluster.port_base, "first"), Writer::start(cluster.port_base, "second")];
+    let main = cluster.must(&["connstr"]);
+    let writers = [Writer::start(&main, "first"), Writer::start(&main, "second")];
     restart(&cluster, &writers);
     writers.into_iter().for_each(Writer::finish);
 }
@@ -28,16 +31,13 @@ fn a_restart_under_load_loses_no_commit() {
 #[test]
 #[ignore = "builds an earlier commit from git, which takes minutes: ./dev test --all rolling_upgrade"]
 fn an_upgrade_under_load_loses_no_commit() {
-    let (cluster, programs) = (Cluster::prepare("rolling-upgrade"), build(EARLIER));
-    let earlier =
-        |arguments: &[&str]| run(Command::new(programs.join("ironpage")).arg("--dir").arg(&cluster.dir).args(arguments));
+    let (cluster, programs) = (Cluster::prepare("rolling-upgrade"), build(FIRST_RELEASE));
+    let earlier = |arguments: &[&str]| ironpage(&programs, &cluster, arguments);
     earlier(&["up", "--detach", "--port-base", &cluster.port_base.to_string()]);
     earlier(&["branch", "create", "side"]);
     earlier(&["endpoint", "start", "side", "--branch", "side"]);
-    let side = earlier(&["connstr", "side"]);
-    let side = side.rsplit_once(':').and_then(|(_, end)| end.split('/').next()?.parse().ok()).expect("a port");
-    let writers =
-        [Writer::start(cluster.port_base, "first"), Writer::start(cluster.port_base, "second"), Writer::start(side, "third")];
+    let [main, side] = ["main", "side"].map(|endpoint| earlier(&["connstr", endpoint]));
+    let writers = [Writer::start(&main, "first"), Writer::start(&main, "second"), Writer::start(&side, "third")];
     assert!(programs_of(&cluster).iter().any(|(_, program)| program.starts_with(&programs)));
 
     restart(&cluster, &writers);
@@ -50,6 +50,44 @@ fn an_upgrade_under_load_loses_no_commit() {
     assert_settled(&cluster, &[2, 3, new], 3);
     writers.into_iter().for_each(Writer::finish);
     cluster.must(&["status", "--check"]);
+}
+
+/// Follows docs/operations/going-back.md.
+#[test]
+#[ignore = "builds an earlier commit from git, which takes minutes: ./dev test --all rolling_upgrade"]
+fn the_last_release_upgrades_under_load_and_comes_back_with_all_commits() {
+    let (cluster, back, programs) = (Cluster::prepare("last-release"), Cluster::prepare("going-back"), build(LAST_RELEASE));
+    let earlier = |cluster: &Cluster, line: &str| ironpage(&programs, cluster, &Vec::from_iter(line.split(' ')));
+    earlier(&cluster, &format!("up --detach --control --port-base {}", cluster.port_base));
+    earlier(&cluster, "project create shop");
+    earlier(&cluster, "--project shop branch create dev");
+    earlier(&cluster, "down");
+    wait_until("the process monitor has ended too", MINUTE, || programs_of(&cluster).is_empty());
+    fs::create_dir_all(&back.dir).unwrap();
+    run(Command::new("cp").arg("-a").args([&cluster.dir.join("bucket"), &back.dir]));
+    earlier(&cluster, "up --detach");
+    let [main, dev] = ["connstr", "--project shop connstr dev"].map(|line| earlier(&cluster, line));
+    let writers = [Writer::start(&main, "first"), Writer::start(&dev, "second")];
+
+    restart(&cluster, &writers);
+    cluster.must(&["--project", "shop", "branch", "create", "empty", "--from", "dev", "--schema-only"]);
+    writers.into_iter().for_each(Writer::finish);
+
+    let sum = |uri: &str, table: &str| connect(uri).must(&format!("select count(*), sum(number) from {table}"));
+    let sums = [sum(&main, "first"), sum(&dev, "second")];
+    let [export, dump] = ["export", "dump"].map(|name| cluster.dir.join(name).display().to_string());
+    cluster.must(&["export", "main", &export]);
+    run(Command::new(postgres::program("pg_dump")).args(["--format=custom", "--file", &dump, dev.trim()]));
+    cluster.must(&["down"]);
+
+    earlier(&back, &format!("restore --tls --bucket {} --port-base {}", back.dir.join("bucket").display(), back.port_base));
+    earlier(&back, "up --detach --control");
+    earlier(&back, &format!("import {export} --tenant saved"));
+    earlier(&back, "--tenant saved endpoint start saved --branch main");
+    let [main, dev] = ["--tenant saved connstr", "--project shop connstr dev"].map(|line| earlier(&back, line));
+    run(Command::new(postgres::program("pg_restore")).args(["--clean", "--if-exists", "--dbname", dev.trim(), &dump]));
+    assert_eq!([sum(&main, "first"), sum(&dev, "second")], sums);
+    earlier(&back, "status --check");
 }
 
 /// Restarts the cluster, and checks that it is healthy and that only new processes of the build under test are left.
@@ -90,7 +128,9 @@ fn programs_of(cluster: &Cluster) -> Vec<(i32, PathBuf)> {
     let look = |entry: fs::DirEntry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
         let (program, line) = (fs::read_link(entry.path().join("exe")).ok()?, fs::read(entry.path().join("cmdline")).ok()?);
-        let is_ours = ["ironpage", "safekeeper", "pageserver"].iter().any(|name| program.ends_with(name));
+        let is_ours = ["ironpage", "ironpage-control", "ironpage-proxy", "safekeeper", "pageserver"]
+            .iter()
+            .any(|name| program.ends_with(name));
         let is_here = String::from_utf8_lossy(&line).split('\0').any(|word| Path::new(word).starts_with(&cluster.dir));
         (is_ours && is_here).then_some((pid, program))
     };
@@ -103,6 +143,10 @@ fn build(commit: &str) -> PathBuf {
     fs::canonicalize(run(Command::new(script).arg(commit)).trim()).unwrap()
 }
 
+fn ironpage(programs: &Path, cluster: &Cluster, arguments: &[&str]) -> String {
+    run(Command::new(programs.join("ironpage")).arg("--dir").arg(&cluster.dir).args(arguments))
+}
+
 fn run(command: &mut Command) -> String {
     let output = command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -111,7 +155,7 @@ fn run(command: &mut Command) -> String {
 
 /// A client that inserts numbers into its own table, one per commit, and connects again after a failure.
 struct Writer {
-    port: u16,
+    uri: String,
     table: &'static str,
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -126,15 +170,15 @@ struct Shared {
 }
 
 /// Connects without the command line, whose release may differ from the cluster's.
-fn connect(port: u16) -> Session {
-    let mut psql = Command::new(ironpage_tests::postgres::program("psql"));
-    psql.args(["-h", "127.0.0.1", "-p", &port.to_string(), "-U", "postgres", "-d", "postgres"]);
+fn connect(uri: &str) -> Session {
+    let mut psql = Command::new(postgres::program("psql"));
+    psql.args(["-d", uri.trim()]);
     Session::start(psql)
 }
 
 impl Writer {
-    fn start(port: u16, table: &'static str) -> Writer {
-        let mut session = connect(port);
+    fn start(uri: &str, table: &'static str) -> Writer {
+        let (mut session, again) = (connect(uri), uri.to_string());
         session.must(&format!("create table {table} (number bigint primary key)"));
         let shared = Arc::new(Shared::default());
         let ours = shared.clone();
@@ -145,11 +189,11 @@ impl Writer {
                 } else {
                     ours.failures.fetch_add(1, Ordering::Relaxed);
                     std::thread::sleep(Duration::from_millis(20));
-                    session = connect(port);
+                    session = connect(&again);
                 }
             }
         });
-        Writer { port, table, shared, thread: Some(thread) }
+        Writer { uri: uri.into(), table, shared, thread: Some(thread) }
     }
 
     fn wait_for_commits(&self) {
@@ -164,7 +208,7 @@ impl Writer {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.thread.take().unwrap().join().unwrap();
         let (table, acknowledged) = (self.table, self.shared.acknowledged.lock().unwrap());
-        let rows = connect(self.port).must(&format!("select number from {table}"));
+        let rows = connect(&self.uri).must(&format!("select number from {table}"));
         let present: BTreeSet<u64> = rows.lines().map(|row| row.parse().unwrap()).collect();
         let lost: Vec<_> = acknowledged.iter().map(|(number, _)| number).filter(|number| !present.contains(number)).collect();
         assert!(lost.is_empty(), "table {table} has lost {lost:?}");
