@@ -4,6 +4,7 @@
 //! project's operations run one at a time. So the branch waits without an operation, and gets one when the storage has its data.
 
 use crate::app::App;
+use crate::copy::rules;
 use crate::error::{Error, Result, found, quoted};
 use crate::operation::{Plan, Step};
 use crate::passwords::{self, Replace};
@@ -70,6 +71,10 @@ async fn complete(app: &App, branch: &rows::Branch) -> Result<()> {
     db.change(statement, &[&branch.id, &role, &database, &is_role_new, &is_database_new]).await?;
     if predecessor.as_ref().is_some_and(|it| it.protected) {
         db.change("UPDATE branches SET protected = true, expires_at = NULL WHERE id = $1", &[&branch.id]).await?;
+    }
+    if let Some(predecessor) = &predecessor {
+        let statement = "UPDATE branches SET masking_rules = $2 WHERE id = $1";
+        db.change(statement, &[&branch.id, &serde_json::to_value(rules::in_effect(&db, &predecessor.id).await?)?]).await?;
     }
     // The children of a followed branch get passwords for the roles that have one here.
     let verifier = passwords::add(app, &db, &branch.id, &role, None).await?;

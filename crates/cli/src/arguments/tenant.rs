@@ -29,7 +29,8 @@ pub enum Command {
         /// Name or id of the tenant
         name: String,
         /// Retention period: how far back its branches can be read, branched and restored, like 7d, 12h, 1m (a minute), 30s
-        /// or 0. A shorter period deletes older history within seconds; a longer one brings nothing back
+        /// or 0. A shorter period deletes older history within seconds, unless a slot or a replica needs it; a longer
+        /// one brings nothing back
         #[arg(long, value_name = "DURATION", value_parser = time::parse_duration, allow_hyphen_values = true)]
         history: u32,
         /// Print JSON

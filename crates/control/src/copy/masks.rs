@@ -137,23 +137,23 @@ impl Masker {
     /// The result has the length of the shortest masked column that the value fits in, so it is the same in all columns.
     fn letters(&mut self, value: &str, own_room: usize, suffix: &'static str) -> Result<String> {
         let shorter = self.rooms.range((suffix, unescaped(value).count().min(own_room))..=(suffix, own_room));
-        let count = shorter.map(|(_, room)| *room).next().unwrap_or(own_room) - suffix.len();
+        let room = shorter.map(|(_, room)| *room).next().unwrap_or(own_room);
+        let count = room - suffix.len();
         let letters = |random: Random| String::from_iter(random.take(count).map(|byte| char::from(b'a' + byte % 26)));
-        let lower = lower_case(value);
-        let attempt = self.free_attempt(&lower, count < UNIQUE_LENGTH, |random| (suffix, letters(random))).ok_or_else(|| {
+        let (lower, is_short) = (lower_case(value), count < UNIQUE_LENGTH);
+        let too_few = || {
             Error::conflict(format!(
-                "the mask hash has too few results for the values that fit in a column of length {count}. An admin has to give \
-                that column another mask"
+                "a masked column of length {room} has too few results for all values of all columns that would fit in it. An admin \
+                has to give the columns of that length another mask"
             ))
-        })?;
-        let mut cases = (lower != value).then(|| self.bytes(value, 0));
-        let mut is_upper = || cases.as_mut().and_then(Iterator::next).is_some_and(|case| case % 2 == 1);
-        let letters = letters(self.bytes(&lower, attempt));
-        Ok(letters
-            .chars()
-            .map(|letter| if is_upper() { letter.to_ascii_uppercase() } else { letter })
-            .chain(suffix.chars())
-            .collect())
+        };
+        let attempt = self.free_attempt(&lower, is_short, |random| (suffix, letters(random))).ok_or_else(too_few)?;
+        let mut result = letters(self.bytes(&lower, attempt));
+        if lower != value {
+            let attempt = self.free_attempt(value, is_short, |random| (suffix, with_capitals(&result, random)));
+            result = with_capitals(&result, self.bytes(value, attempt.ok_or_else(too_few)?));
+        }
+        Ok(result + suffix)
     }
 
     /// The first attempt whose result no other value has. An owner never changes, so a value always gets the same attempt.
@@ -179,6 +179,16 @@ impl Masker {
 
 /// An endless series that depends only on the key, the value and the attempt.
 type Random = Box<dyn Iterator<Item = u8>>;
+
+/// Changes at least one of the letters to upper case. There are at most [`HASH_LENGTH`].
+fn with_capitals(letters: &str, random: Random) -> String {
+    let number = random.take(8).fold(0, |number, byte| number << 8 | u64::from(byte));
+    let capitals = 1 + number % ((1 << letters.len()) - 1);
+    letters
+        .char_indices()
+        .map(|(at, letter)| if capitals >> at & 1 == 1 { letter.to_ascii_uppercase() } else { letter })
+        .collect()
+}
 
 fn scrambled(value: &str, random: Random) -> String {
     let mut is_escaped = false;
@@ -269,7 +279,14 @@ mod tests {
             assert_eq!(BTreeSet::from_iter(rows.lines()).len(), 700);
         }
         let characters = Vec::from_iter(('0'..='9').chain('a'..='z').map(|character| format!("{character}\n"))).join("|");
-        assert!(masked(&characters, &[hash(1)]).unwrap_err().message.contains("a column of length 1"));
+        assert!(masked(&characters, &[hash(1)]).unwrap_err().message.contains("column of length 1"));
+    }
+
+    #[test]
+    fn short_values_that_differ_only_in_case_stay_different() {
+        let spellings = |number| ["ab", "Ab", "aB", "AB"].map(|letters| format!("{letters}{number}\n"));
+        let rows = masked(&Vec::from_iter((0..100).flat_map(spellings)).join("|"), &[hash(4)]).unwrap();
+        assert_eq!([rows.to_lowercase(), rows].map(|rows| BTreeSet::from_iter(rows.lines()).len()), [100, 400]);
     }
 
     #[test]

@@ -68,7 +68,8 @@ fn the_catalog_of_a_branch_is_what_sql_shows_at_every_lsn() {
         "update pg_database set datistemplate = false, datconnlimit = -2 where datname = 'shop'",
         // The first is compressed, and the second is moved to the TOAST table. The expiry lies behind them.
         "update pg_authid set rolpassword = repeat('x', 9000), rolvaliduntil = '2030-01-01' where rolname = 'r1'",
-        "update pg_authid set rolpassword = (select string_agg(md5(n::text), '') from generate_series(1, 500) n), \
+        // From Postgres 18 on, pg_authid has no TOAST table, so the value must fit in a page.
+        "update pg_authid set rolpassword = (select string_agg(md5(n::text), '') from generate_series(1, 200) n), \
          rolvaliduntil = '2030-01-02' where rolname = 'r2'",
     ] {
         session.must(step);

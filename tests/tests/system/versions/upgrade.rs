@@ -112,6 +112,7 @@ fn an_upgraded_project_keeps_its_event_triggers_its_renamed_database_and_its_pro
         create event trigger noted on ddl_command_end execute function note(); create publication everything for all tables");
     sql("revoke execute on function pg_sleep(float8) from public, app");
     ironpage(&cluster, "--project shop branch set main --protect");
+    ironpage(&cluster, "--project shop mask set log tag --with hash");
     ironpage(&cluster, "--project shop endpoint set main --allow 127.0.0.0/8");
     sql("create role admin login password 'adminadminadmin' in role ironpage_owner");
     let mut rename = Command::new(Cluster::program("ironpage"));
@@ -128,6 +129,7 @@ fn an_upgraded_project_keeps_its_event_triggers_its_renamed_database_and_its_pro
         "f|boss|"
     );
     assert_eq!(cluster.json(&["--project", "shop", "branch", "list"])[1]["protected"], true);
+    assert!(cluster.must(&["--project", "shop", "mask", "list", "--branch", "upgraded"]).contains("public.log.tag"));
     assert_eq!(
         cluster.json(&["--project", "shop", "endpoint", "list"])[1]["settings"]["allowed_ips"],
         serde_json::json!(["127.0.0.0/8"])
