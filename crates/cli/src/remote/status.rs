@@ -6,10 +6,14 @@ use crate::error::{Result, unless};
 use crate::output::health::{Health, verdict};
 use crate::output::text::{quoted, word};
 use crate::output::{self, Format};
-use ironpage_control_api::{Branch, BranchState, Code, EndpointState, Operations, Outages, Project, Server};
+use ironpage_cluster::status::replicas::{LAG_MAX, REPORT_TIME};
+use ironpage_control_api::{
+    Branch, BranchState, Code, Endpoint, EndpointKind, EndpointState, Operations, Outages, Project, Server,
+};
 use ironpage_control_client::{Error as ControlError, with_query};
 use ironpage_endpoint::escape::printable;
 use serde_json::{Value, json};
+use std::time::Duration;
 
 /// Shows the chosen project, or else all.
 pub fn status(target: &Target, format: Format) -> Result<Health> {
@@ -40,6 +44,7 @@ pub fn status(target: &Target, format: Format) -> Result<Health> {
             let why = down.message.as_deref().unwrap_or("run `ironpage status --dir DIR` on the server");
             problems.push(format!("endpoint {} of project {name} has the state {}: {why}", down.id, word(down.state)));
         }
+        problems.extend(replica_problems(&scope, &its_endpoints)?);
         endpoints.extend(its_endpoints);
         // Each further request to a silent storage would wait for its time limit.
         if storage_answers {
@@ -83,6 +88,27 @@ pub fn status(target: &Target, format: Format) -> Result<Health> {
     let first = problems.iter().fold(first, |lines, problem| lines + "\nproblem: " + &printable(problem));
     output::answer(format, &answer, || format!("{first}\n{text}"))?;
     Ok(if problems.is_empty() { Health::Good } else { Health::Bad })
+}
+
+/// A replica that has just started may not have reported its lag yet, so it gets a second look.
+fn replica_problems(scope: &Scope<'_>, endpoints: &[Endpoint]) -> Result<Vec<String>> {
+    let is_unreported =
+        |it: &&Endpoint| it.kind == EndpointKind::Replica && it.state == EndpointState::Running && it.lag.is_none();
+    let said =
+        |replica: &Endpoint, what: &str| format!("replica {} of project {} {what}", replica.id, quoted(&scope.project.name));
+    let mut problems = Vec::from_iter(endpoints.iter().filter_map(|replica| {
+        let lag = Duration::from_millis(replica.lag.as_ref()?.milliseconds);
+        (lag > LAG_MAX)
+            .then(|| said(replica, &format!("may be {} s behind. A stop and a start begin at the newest state", lag.as_secs())))
+    }));
+    let silent = Vec::from_iter(endpoints.iter().filter(is_unreported).map(|replica| &replica.id));
+    if !silent.is_empty() {
+        std::thread::sleep(REPORT_TIME);
+        let again = unless(Code::NotFound, endpoint::all(scope))?.unwrap_or_default();
+        let still = again.iter().filter(is_unreported).filter(|replica| silent.contains(&&replica.id));
+        problems.extend(still.map(|replica| said(replica, "runs, but its lag is unknown, so it may show an old state")));
+    }
+    Ok(problems)
 }
 
 /// What the server's probes find. `None` if the server is of an earlier release, which has none.

@@ -47,8 +47,9 @@ pub fn abandon(
             progress::line("  no commit is lost, because only the tenants' generation records lack a majority");
         } else {
             progress::line(
-                "Their running endpoints stop at once, which empties unlogged tables. A branch without an up-to-date survivor \
-                 continues as after a restore, which disables its subscriptions: the endpoint's log says how to subscribe again.",
+                "Their running endpoints stop at once, which empties unlogged tables. A branch with logical replication \
+                 slots, or without an up-to-date survivor, continues as after a restore. That drops its slots, and disables its \
+                 subscriptions: the endpoint's log says how to subscribe again.",
             );
         }
         confirm(&cluster)?;
@@ -178,12 +179,12 @@ fn wait_for_writers(cluster: &Cluster, lost: &BTreeSet<Member>) {
     }
 }
 
-/// Stops the endpoints and followers of these branches at once. They have seen WAL that may be given up.
+/// Stops the primaries, replicas and followers of these branches at once. They have seen WAL that may be given up.
 fn pause_writers(cluster: &mut Cluster, accounts: &[BranchLoss]) -> Result<()> {
     let is_affected = |endpoint: &&Endpoint| {
         let timeline = State::read(&cluster.machine().paths(endpoint)).ok().flatten().and_then(|state| state.timeline);
         let is_on = |it: &BranchLoss| timeline == Some(it.id) || (it.tenant == endpoint.tenant && it.name == endpoint.branch);
-        endpoint.at.is_none() && cluster.machine().runs(endpoint) && accounts.iter().any(is_on)
+        endpoint.point().is_none() && cluster.machine().runs(endpoint) && accounts.iter().any(is_on)
     };
     let endpoints: Vec<Endpoint> = cluster.all_endpoints().iter().filter(is_affected).cloned().collect();
     let mut followers = follower::all(cluster);

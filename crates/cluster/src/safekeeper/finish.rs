@@ -119,7 +119,7 @@ fn resume(cluster: &Cluster, paused: &Paused, programs: &Programs) {
     for endpoint in cluster.settings.endpoints.iter().filter(|endpoint| paused.endpoints.contains(&endpoint.name)) {
         // A user may have started another endpoint on the branch meanwhile, which this one would fence.
         let mut writers = cluster.endpoints_of(&endpoint.tenant, &endpoint.branch).filter(|other| other.at.is_none());
-        if !writers.any(|writer| cluster.machine().runs(writer)) {
+        if endpoint.is_replica() || !writers.any(|writer| cluster.machine().runs(writer)) {
             report(format!("endpoint {}", endpoint.name), endpoint::spawn(cluster, endpoint, programs));
         }
     }

@@ -9,7 +9,7 @@ pub mod outlook;
 mod pageservers;
 mod problems;
 mod projects;
-mod replicas;
+pub mod replicas;
 mod services;
 
 use crate::cluster::Cluster;
@@ -173,10 +173,10 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
     problems.extend(problems::of_bucket(cluster, bucket.as_ref().map(|bucket| &bucket.status)));
     // This comes last, because the text goes on with the losses.
     problems.extend(shortfall.map(|shortfall| problems::of_shortfall(cluster, &shortfall)));
-    // Any other problem explains the failure better.
-    if let Some(why) = failure.filter(|_| problems.is_empty() && !pageservers.is_empty()) {
-        let what = format!("cannot be listed, so their replicas and slots are not checked: {why}");
-        problems.push(Problem::new("branches", what, "Run the command again, and check the network to the pageserver"));
+    // Any other problem explains these better.
+    if problems.is_empty() && !pageservers.is_empty() {
+        problems.extend(failure.map(|why| problems::of_listing(&why)));
+        problems.extend(endpoints.iter().filter_map(|endpoint| problems::of_stalled_primary(cluster, endpoint)));
     }
     if let Some(cause) = problems::sole_cause(cluster, &problems) {
         problems = vec![cause];

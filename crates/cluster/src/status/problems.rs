@@ -20,7 +20,7 @@ use ironpage_auth::renewal::NOTICE;
 use ironpage_auth::token;
 use ironpage_endpoint::api::Member;
 use ironpage_endpoint::names::branch_in_words;
-use ironpage_endpoint::state::State as EndpointState;
+use ironpage_endpoint::state::{State as EndpointState, committed_without_quorum};
 use ironpage_endpoint::{commands, progress};
 use ironpage_layout::wire::admin::{StatusReply, Trouble};
 use ironpage_storage_api::bucket::Status;
@@ -340,6 +340,23 @@ pub fn of_branch(tenant: &str, branch: &str, ingest_stopped: &str) -> Problem {
          record itself is the cause, a newer release may know it; `ironpage branch restore` goes back to before it. \
          For a followed branch, use `ironpage branch create --at LSN`, or follow its server anew";
     Problem::new(branch_in_words(tenant, branch), format!("the pageserver takes no more of its WAL: {ingest_stopped}"), way_out)
+}
+
+pub fn of_listing(why: &str) -> Problem {
+    let what = format!("cannot be listed, so their replicas and slots are not checked: {why}");
+    Problem::new("branches", what, "Run the command again, and check the network to the pageserver")
+}
+
+/// The safekeepers may answer this command, but not the endpoint.
+pub fn of_stalled_primary(cluster: &Cluster, endpoint: &Endpoint) -> Option<Problem> {
+    let paths = cluster.machine().paths(endpoint);
+    committed_without_quorum(&EndpointState::read(&paths).ok()?.filter(EndpointState::is_up)?)?;
+    let way_out = format!("Check the network between them. Its log is {}", paths.log.display());
+    Some(Problem::new(
+        format!("endpoint {}", endpoint.name),
+        "reaches no quorum of its safekeepers, so it cannot commit",
+        way_out,
+    ))
 }
 
 pub fn of_follower(follower: &FollowerStatus) -> Option<Problem> {

@@ -12,12 +12,12 @@ use ironpage_endpoint::{commands, progress};
 use std::time::Duration;
 
 /// Twice the default of max_standby_streaming_delay, for which replay may wait for a query.
-const LAG_MAX: Duration = Duration::from_secs(60);
+pub const LAG_MAX: Duration = Duration::from_secs(60);
 /// Replicas report every second, so a pageserver that has just started knows all of them after this time.
-const REPORT_TIME: Duration = Duration::from_secs(2);
+pub const REPORT_TIME: Duration = Duration::from_secs(2);
 
 /// Lists the branches, and does so again if a report is missing. Also returns the replicas of this machine that lacked one both times.
-pub fn list_branches<'a>(cluster: &Cluster, endpoints: &'a [Endpoint]) -> Result<(Listing, Vec<&'a Endpoint>)> {
+pub(super) fn list_branches<'a>(cluster: &Cluster, endpoints: &'a [Endpoint]) -> Result<(Listing, Vec<&'a Endpoint>)> {
     let is_unreported = |endpoint: &Endpoint, listing: &Listing| {
         let state = || State::read(&cluster.machine().paths(endpoint)).ok().flatten();
         let mut reports = listing.branches.iter().flat_map(|branch| &branch.replicas);
@@ -37,13 +37,13 @@ pub fn list_branches<'a>(cluster: &Cluster, endpoints: &'a [Endpoint]) -> Result
     Ok((second, unreported))
 }
 
-pub fn problems(known: &[Branch], unreported: &[&Endpoint]) -> Vec<Problem> {
+pub(super) fn problems(known: &[Branch], unreported: &[&Endpoint]) -> Vec<Problem> {
     let silent = unreported.iter().map(|endpoint| {
         let what = "runs, but does not report to the pageserver, so it may show an old state";
         Problem::new(
             format!("replica {}", endpoint.name),
             what,
-            "Read its log. If its supervisor hangs, stop and start the replica",
+            "Its log says whether it reaches the pageserver. If its supervisor hangs, stop and start the replica",
         )
     });
     known.iter().flat_map(lagging).chain(silent).collect()

@@ -1,6 +1,6 @@
 //! Lets a branch go on after the operator has abandoned the safekeepers that were its majority (docs/decisions/0030).
 
-use super::losses::Remains;
+use super::losses::{Remains, has_slots};
 use super::{Branches, assignment_of};
 use crate::branches::create::{Steps, unchanged};
 use crate::branches::past::formers;
@@ -31,12 +31,16 @@ impl Branches {
             return Err(format!("safekeeper {node} may have its last commits, and does not answer: start it, or abandon it too"));
         }
         let (name, id) = (&branch.name, branch.timeline);
-        if let Some((survivor, end)) = remains.survivor {
+        // The rest may create a slot.
+        let ingested = ingest_the_rest(&timeline, &remains).await;
+        if let Some((survivor, end)) = remains.survivor
+            && !has_slots(&timeline).await
+        {
             self.record(branch, mover::forced(&assignment_of(branch)?, survivor, remains.others, remains.term)).await?;
             warn!("branch '{name}' ({id}) has lost its majority, and goes on with the WAL of safekeeper {survivor}, up to {end}");
             return Ok(());
         }
-        ingest_the_rest(&timeline, &remains).await?;
+        ingested?;
         let end = self.continue_on_new_timeline(branch, &timeline).await.map_err(in_words)?;
         warn!("branch '{name}' ({id}) has lost its majority, and goes on as a new timeline from {end}");
         Ok(())

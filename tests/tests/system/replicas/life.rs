@@ -4,7 +4,9 @@ use super::{MINUTE, catch_up, log, reported, same, start, wait_for};
 use crate::branch_starts::files_at;
 use crate::bucket::trimming::write_until_trimmed;
 use crate::collection::{flush_early, set_history, wait_collected};
-use ironpage_tests::{Cluster, signal, wait_until};
+use ironpage_tests::platform::text;
+use ironpage_tests::{Cluster, Platform, signal, wait_until};
+use serde_json::json;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -76,6 +78,21 @@ fn a_replica_that_runs_without_reporting_is_a_problem() {
     wait_until("status names it", MINUTE, || cluster.must(&["status"]).contains("replica r: runs, but does not report"));
     signal(supervisor, libc::SIGCONT);
     wait_until("the problem is gone", MINUTE, || cluster.json(&["status"])["problems"][0].is_null());
+}
+
+#[test]
+fn the_status_of_a_project_names_a_replica_that_runs_without_reporting() {
+    let platform = Platform::up("replica-project", &[]);
+    let project = platform.project("shop");
+    let made = platform.must("POST", &format!("{}/endpoints", project.branch_path), &json!({ "kind": "replica" }));
+    platform.sql(text(&made["connection"]["uri"]), "select");
+    let check = ["--project", "shop", "status", "--check"];
+    platform.cluster.must(&check);
+    let supervisor = crate::control::parent_of(platform.cluster.process("postgres", text(&made["endpoint"]["id"])).pid.unwrap());
+    signal(supervisor, libc::SIGSTOP);
+    let is_named = || String::from_utf8_lossy(&platform.cluster.ironpage(&check).stdout).contains("its lag is unknown");
+    wait_until("status names it", MINUTE, is_named);
+    signal(supervisor, libc::SIGCONT);
 }
 
 /// Starts a replica, and freezes the pageserver and that many safekeepers. Returns their pids, and the replica's log.

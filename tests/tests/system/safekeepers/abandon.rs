@@ -4,6 +4,8 @@ use super::{MINUTE, assert_settled, dir_of, kill, replace, safekeeper, said, wip
 use crate::bucket::writer::Writer;
 use crate::bucket::{assert_says, wait_uploaded};
 use crate::crash::lsn;
+use crate::logical::LOGICAL;
+use crate::replicas;
 use ironpage_tests::{Cluster, Outcome, eventually, signal, wait_until};
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -139,6 +141,44 @@ fn commits_that_only_the_lost_safekeepers_had_are_reported_as_certainly_lost() {
     cluster.sql("insert into t values (4)");
     cluster.set_and_restart(&[]);
     assert_eq!(cluster.sql("select string_agg(i::text, ' ' order by i) from t"), "1 2 4");
+}
+
+#[test]
+fn neither_a_replica_nor_a_slot_goes_on_behind_commits_that_are_given_up() {
+    for has_slot in [false, true] {
+        let cluster = Cluster::up(&format!("abandon-readers-{has_slot}"));
+        cluster.set_and_restart(&[LOGICAL]);
+        cluster.sql("create table t(i int); insert into t values (1)");
+        if has_slot {
+            cluster.sql("select pg_create_logical_replication_slot('s', 'test_decoding')");
+        }
+        replicas::start(&cluster);
+        let (mut session, rows) = (cluster.session(), "select string_agg(i::text, ' ' order by i) from t");
+        session.must("insert into t values (2)");
+        let shows = |expected: &str| {
+            wait_until(expected, MINUTE, || cluster.try_sql_on("r", "postgres", rows).is_ok_and(|said| said == expected))
+        };
+        shows("1 2");
+        cluster.wait_safekeepers_level(MINUTE);
+        let mut reader = cluster.session_on("r");
+        reader.must(rows);
+        kill(&cluster, 3);
+        cluster.kill(&cluster.nth("pageserver", 0));
+        session.must("insert into t values (3)");
+        wait_until("the replica has the commit", MINUTE, || reader.must(rows) == "1 2 3");
+        cluster.must(&["endpoint", "stop", "main", "--immediate"]);
+        for id in [1, 2] {
+            kill(&cluster, id);
+            wipe(&cluster, id);
+        }
+        failed_up(&cluster);
+
+        cluster.must(&["safekeeper", "abandon", "1", "2", "--yes"]);
+        cluster.start();
+        cluster.sql("insert into t values (4)");
+        shows("1 2 4");
+        assert_eq!(cluster.sql("select count(*) from pg_replication_slots where plugin is not null"), "0");
+    }
 }
 
 #[test]
