@@ -144,6 +144,20 @@ fn a_primary_that_is_cut_off_returns_no_stale_row_after_its_branch_has_started_e
 }
 
 #[test]
+fn status_names_a_primary_that_alone_reaches_no_safekeeper() {
+    if skip_without_root() {
+        return;
+    }
+    let network = Network::enter_new();
+    let cluster = Cluster::up("lease-alone");
+    let first = cluster.port_base + 1;
+    network.drop_packets(&format!("meta skuid postgres tcp dport {first}-{}", first + 2));
+    wait_until("status names it", MINUTE, || cluster.must(&["status"]).contains("endpoint main: reaches no quorum"));
+    network.pass_packets();
+    wait_until("the problem is gone", MINUTE, || cluster.json(&["status"])["problems"][0].is_null());
+}
+
+#[test]
 fn a_successor_waits_for_the_lease_of_a_frozen_walproposer_and_not_after_a_clean_stop() {
     if skip_without_root() {
         return;

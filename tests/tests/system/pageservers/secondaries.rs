@@ -77,7 +77,10 @@ fn a_damaged_object_stops_a_planned_move_while_the_owner_still_serves_and_has_a_
         !keys.is_empty()
     });
     let intact = store.get(&keys[0]).unwrap();
-    store.damage(&keys[0]);
+    // This byte is in the header. One in the middle may be padding, which has no checksum.
+    let mut damaged = intact.clone();
+    damaged[100] ^= 1;
+    store.put(&keys[0], damaged);
     cluster.must(&["pageserver", "add"]);
     cluster.must(&["tenant", "move", "main", "--to", "2", "--no-wait"]);
     wait_until("status names the object", MINUTE, || cluster.must(&["status"]).contains("is damaged in the bucket"));
