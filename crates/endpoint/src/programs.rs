@@ -3,6 +3,7 @@
 use crate::error::{Error, Result};
 use crate::installed::{self, Server};
 use ironpage_layout::Major;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 /// Every file that a cluster needs to run one major version of Postgres.
@@ -40,6 +41,12 @@ impl Programs {
     /// These programs if they are of that version, and otherwise those that are.
     pub fn for_major(&self, major: Major) -> Result<Programs> {
         if self.major == major { Ok(self.clone()) } else { Programs::of(major) }
+    }
+
+    /// A PATH with all installed versions of Postgres, for a daemon that does not read PG_CONFIG.
+    pub fn postgres_path(&self) -> OsString {
+        let others = installed::all().unwrap_or_default().into_iter().map(|server| server.bindir);
+        std::env::join_paths([self.postgres_bindir.clone()].into_iter().chain(others)).unwrap_or_default()
     }
 
     /// As [`find`](Self::find), unless the caller knows Postgres's directory.

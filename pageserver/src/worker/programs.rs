@@ -64,7 +64,9 @@ impl Programs {
         let mut majors = Major::ALL;
         majors.sort_by_key(|major| places.library.is_none() && !places.library_dir.join(major.library("redo")).is_file());
         let usual = majors.into_iter().flat_map(Major::usual_bindirs).map(PathBuf::from);
-        let bindirs: Vec<_> = places.more_bindirs.into_iter().chain(usual).collect();
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let in_path = std::env::split_paths(&path).filter(|dir| dir.is_absolute());
+        let bindirs: Vec<_> = places.more_bindirs.into_iter().chain(usual).chain(in_path).collect();
         let bindir = places.bindir.or_else(|| bindirs.iter().find(|dir| dir.join("postgres").is_file()).cloned());
         let postgres = bindir.unwrap_or_else(|| bindirs[0].clone()).join("postgres");
         if !postgres.is_file() {

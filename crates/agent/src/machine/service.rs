@@ -111,9 +111,7 @@ impl Service {
         }
         if self == Service::Control {
             // It runs the pg_dump of each branch's version, which may be outside the usual directories.
-            let others = ironpage_endpoint::installed::all().unwrap_or_default().into_iter().map(|server| server.bindir);
-            let bindirs = [programs.postgres_bindir.clone()].into_iter().chain(others);
-            command.envs(std::env::join_paths(bindirs).map(|path| ("PATH", path)));
+            command.env("PATH", programs.postgres_path());
         }
         Ok(command)
     }

@@ -58,7 +58,9 @@ pub fn spawn(daemon: &Daemon, cluster: &Cluster, programs: &Programs) -> Result<
     };
     let mut command = Command::new(&programs.pageserver);
     match cluster.installed() {
-        Some(installation) => _ = command.arg("--config").arg(&installation.config).arg("--log").arg(&daemon.log),
+        Some(installation) => {
+            command.arg("--config").arg(&installation.config).arg("--log").arg(&daemon.log).env("PATH", programs.postgres_path());
+        }
         None => command = prepare(daemon, cluster, programs)?,
     }
     Ok(spawn_with_pid_file(command.current_dir("/"), &daemon.log, pid_file)?)

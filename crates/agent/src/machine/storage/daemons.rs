@@ -193,6 +193,9 @@ impl<'m> Daemons<'m> {
             }
             let mut command = Command::new(if kind == Kind::Safekeeper { &programs.safekeeper } else { &programs.pageserver });
             command.arg("--config").arg(self.places.file(kind)).arg("--log").arg(&runner.log);
+            if kind == Kind::Pageserver {
+                command.env("PATH", programs.postgres_path());
+            }
             Ok(command)
         };
         Ok((runner.spawn(command)?, true))
