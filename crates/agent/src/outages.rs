@@ -11,7 +11,7 @@ use crate::machine::{self, disk, quorum};
 use ironpage_agent_wire::{Definition, Gate, State};
 use ironpage_endpoint::api::{Api, Branch, Member};
 use ironpage_endpoint::process;
-use ironpage_endpoint::state::{Phase, State as SupervisorState};
+use ironpage_endpoint::state::{Phase, State as SupervisorState, committed_without_quorum};
 use ironpage_layout::TimelineId;
 use ironpage_layout::wire::admin::StatusReply;
 use ironpage_storage_client::{self as client, Peer};
@@ -45,6 +45,8 @@ pub fn of_postgres(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Vec<String
             "a signal has stopped a process of its Postgres, so commits or queries may hang"
         } else if frozen.iter().any(|process| process.pid == state.supervisor.pid) {
             "a signal has stopped its supervisor, so nothing restarts its Postgres"
+        } else if state.is_up() && committed_without_quorum(&state).is_some() {
+            "it reaches no quorum of its safekeepers, so it cannot commit"
         } else if matches!(state.phase, Phase::Starting | Phase::Pausing) && !probe::has_just_woken(&state) {
             "its Postgres takes long to start, or restarts after a crash"
         } else {

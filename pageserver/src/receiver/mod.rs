@@ -37,7 +37,7 @@ use ironpage_io::sync::{OneReceiver, oneshot};
 use ironpage_io::time::{Instant, now, sleep, sleep_until, timeout};
 use ironpage_layout::postgres::wal::WalStream;
 use ironpage_layout::wire::ErrorCode;
-use ironpage_layout::{Lsn, TimelineId};
+use ironpage_layout::{Lsn, Term, TimelineId};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -68,6 +68,15 @@ const REMINDER: Duration = Duration::from_secs(300);
 const DAMAGED_PAUSE: Duration = Duration::from_secs(10);
 
 const ARCHIVE_WANTED: &str = "the bucket may have had more WAL than the safekeepers";
+
+/// The log of the safekeeper that survives an abandoned majority. All of it is kept, also what it does not know to be committed.
+#[derive(Clone)]
+pub struct Tail {
+    pub address: Address,
+    /// The term that it has accepted.
+    pub term: Term,
+    pub end: Lsn,
+}
 
 /// Why the receiver changes to another safekeeper.
 enum Left {
@@ -302,7 +311,27 @@ impl Receiver {
         }
         timeline.note_archive_read(self.stream.position());
         self.stream.rewind();
+        if let Some(tail) = timeline.take_wanted_tail().filter(|tail| tail.end > self.stream.position()) {
+            self.follow_tail(tail).await?;
+            self.stream.rewind();
+        }
         Ok(Left::Failed(why))
+    }
+
+    /// Ingests as much of it as comes. Whoever wants it asks again.
+    async fn follow_tail(&mut self, Tail { address, term, end }: Tail) -> Result<(), IngestStop> {
+        let hello = self.timeline.hello();
+        let opening = Source::open_log_of(term, &address, &hello, self.stream.position()..end);
+        let Ok(Ok(mut source)) = timeout(SILENCE_MAX, opening).await else { return Ok(()) };
+        while self.stream.position() < end
+            && let Ok(Event::Wal { begin, bytes, .. }) = timeout(SILENCE_MAX, source.next()).await
+        {
+            match self.take(begin, bytes).await {
+                Err(error) if error.is_of_the_stream() => break,
+                taken => taken?,
+            }
+        }
+        Ok(())
     }
 
     /// Takes WAL that is damaged on every safekeeper from the bucket. If that lacks it too, ingest stops until a copy is repaired.

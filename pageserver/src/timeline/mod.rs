@@ -30,6 +30,7 @@ pub use registry::{Known, Timelines, TimelinesConfig};
 use crate::ingest::{Head, IngestError, RedoShare};
 use crate::layers::Access;
 use crate::page::PageBuf;
+use crate::receiver::Tail;
 use crate::reconstruct::{self, ForkState, ReconstructError};
 use crate::store::{Progress, Store, TimelineRecord};
 use crate::worker::Worker;
@@ -101,6 +102,7 @@ pub struct Timeline {
     /// Whether a primary's start was compared with the bucket's WAL.
     is_start_checked: Cell<bool>,
     archive_read_to: Cell<Lsn>,
+    wanted_tail: RefCell<Option<Tail>>,
     slots: RefCell<slots::Slots>,
     replicas: RefCell<replicas::Replicas>,
 }
@@ -196,6 +198,7 @@ impl Timeline {
             waiters: Rc::default(),
             heard: Cell::default(),
             wants_archive: Cell::new(false),
+            wanted_tail: RefCell::default(),
             is_start_checked: Cell::new(false),
             archive_read_to: Cell::default(),
             slots: RefCell::default(),
@@ -339,6 +342,16 @@ impl Timeline {
         if !self.wants_archive.replace(true) {
             self.wake_receiver();
         }
+    }
+
+    /// Like [`Timeline::ask_for_archive`]. The receiver then also ingests `tail`.
+    pub fn ask_for_tail(&self, tail: Option<Tail>) {
+        self.wanted_tail.replace(tail);
+        self.ask_for_archive();
+    }
+
+    pub fn take_wanted_tail(&self) -> Option<Tail> {
+        self.wanted_tail.take()
     }
 
     /// Whether [`Timeline::ask_for_archive`] was called since the last time.

@@ -7,6 +7,7 @@ use crate::control::machines::{Joined, host, machine, machine_of};
 use ironpage_tests::network::Network;
 use ironpage_tests::{Cluster, Outcome, Platform, Session, postgres, signal, skip_without_root, wait_until};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -155,6 +156,24 @@ fn status_names_a_primary_that_alone_reaches_no_safekeeper() {
     wait_until("status names it", MINUTE, || cluster.must(&["status"]).contains("endpoint main: reaches no quorum"));
     network.pass_packets();
     wait_until("the problem is gone", MINUTE, || cluster.json(&["status"])["problems"][0].is_null());
+}
+
+#[test]
+fn status_names_a_projects_primary_that_reaches_no_safekeeper() {
+    if skip_without_root() {
+        return;
+    }
+    let network = Network::enter_new();
+    let platform = Platform::up("lease-project", &[]);
+    let project = platform.project("shop");
+    let _awake = platform.session(&project.uri);
+    let pid = platform.cluster.process("postgres", &project.endpoint).pid.unwrap();
+    let (user, first) = (fs::metadata(format!("/proc/{pid}")).unwrap().uid(), platform.cluster.port_base + 1);
+    network.drop_packets(&format!("meta skuid {user} tcp dport {first}-{}", first + 2));
+    wait_until("status names it", MINUTE, || {
+        platform.cluster.must(&["status", "--project", "shop"]).contains("reaches no quorum")
+    });
+    network.pass_packets();
 }
 
 #[test]

@@ -24,9 +24,8 @@ const LOOKS_MAX: usize = 16;
 const CHUNK_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Remains {
-    /// The safekeeper whose log contains everything that is known of the branch, and how far that log reaches. `None` if the branch
-    /// has to continue on a new timeline.
-    pub survivor: Option<(NodeId, Lsn)>,
+    /// The safekeeper whose log contains everything that is known of the branch, and what it says about that log.
+    pub survivor: Option<(NodeId, Report)>,
     /// The safekeepers that are not lost and may have a copy, and those among them that do not answer.
     pub others: Members,
     pub silent: Members,
@@ -35,13 +34,6 @@ pub(super) struct Remains {
     /// Commits up to here are known to have existed.
     pub known: Lsn,
     pub term: Term,
-}
-
-/// A subscriber may have got commits that are lost, and would skip the new ones at their LSNs. On a new timeline, its slot is gone.
-pub(super) async fn has_slots(timeline: &Timeline) -> bool {
-    // The slots of the last look must do if their layer is damaged.
-    let _ = timeline.look_at_slots().await;
-    timeline.slots().iter().any(|slot| !slot.is_temporary && !slot.position.is_lost)
 }
 
 impl Branches {
@@ -59,7 +51,7 @@ impl Branches {
                 let timeline = self.timeline(branch)?;
                 let remains = self.remains(branch, &timeline, lost, contents.as_ref()).await?;
                 let last_commit = timeline.time_at(timeline.store().last_record_lsn()).await.ok().flatten();
-                let kept_lsn = remains.survivor.map_or(remains.reachable, |(_, end)| end);
+                let kept_lsn = remains.survivor.map_or(remains.reachable, |(_, report)| report.end.lsn);
                 losses.borrow_mut().push(Loss {
                     tenant: tenant_name.clone(),
                     name: branch.name.clone(),
@@ -114,12 +106,12 @@ impl Branches {
         let known = whole.iter().map(|piece| piece.end).chain(read_to).fold(timeline.committed_lsn().max(reachable), Lsn::max);
         let mut survivor = reports().max_by_key(|(_, report)| report.end).filter(|(_, report)| report.end.lsn >= known);
         if let Some((node, report)) = survivor
-            && (has_slots(timeline).await || !self.continues(timeline, (node, report), known).await?)
+            && !self.continues(timeline, (node, report), known).await?
         {
             survivor = None;
         }
         Ok(Remains {
-            survivor: survivor.map(|(node, report)| (node, report.end.lsn)),
+            survivor,
             others: members.ids().chain(assignment.untold.ids().filter(is_left)).collect(),
             silent: members.ids().filter(|node| round.answers.get(node) == Some(&Answer::Silent)).collect(),
             reachable,

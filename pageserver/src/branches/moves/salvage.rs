@@ -1,12 +1,12 @@
 //! Lets a branch go on after the operator has abandoned the safekeepers that were its majority (docs/decisions/0030).
 
-use super::losses::{Remains, has_slots};
 use super::{Branches, assignment_of};
 use crate::branches::create::{Steps, unchanged};
 use crate::branches::past::formers;
 use crate::branches::replace::{children_of, hidden_name, successor};
 use crate::branches::{BranchError, micros, now_us};
 use crate::metadata::{BranchKind, BranchRecord, Record, Replacement, State, archived};
+use crate::receiver::Tail;
 use crate::timeline::{At, Keepers, Timeline, TimelineError};
 use ironpage_consensus::mover;
 use ironpage_daemon::warn;
@@ -31,11 +31,15 @@ impl Branches {
             return Err(format!("safekeeper {node} may have its last commits, and does not answer: start it, or abandon it too"));
         }
         let (name, id) = (&branch.name, branch.timeline);
+        let tail = remains.survivor.and_then(|(node, report)| {
+            Some(Tail { address: self.pool().address(node)?, term: report.accepted, end: report.end.lsn })
+        });
         // The rest may create a slot.
-        let ingested = ingest_the_rest(&timeline, &remains).await;
-        if let Some((survivor, end)) = remains.survivor
+        let ingested = ingest_the_rest(&timeline, remains.reachable, tail).await;
+        if let Some((survivor, report)) = remains.survivor
             && !has_slots(&timeline).await
         {
+            let end = report.end.lsn;
             self.record(branch, mover::forced(&assignment_of(branch)?, survivor, remains.others, remains.term)).await?;
             warn!("branch '{name}' ({id}) has lost its majority, and goes on with the WAL of safekeeper {survivor}, up to {end}");
             return Ok(());
@@ -72,20 +76,28 @@ impl Branches {
     }
 }
 
-/// Waits until the timeline has all committed WAL of the survivors and of the bucket, or has stopped for good.
-async fn ingest_the_rest(timeline: &Timeline, remains: &Remains) -> Result<(), String> {
+/// A subscriber may have got commits that are lost, and would skip the new ones at their LSNs. On a new timeline, its slot is gone.
+async fn has_slots(timeline: &Timeline) -> bool {
+    // The slots of the last look must do if their layer is damaged.
+    let _ = timeline.look_at_slots().await;
+    timeline.slots().iter().any(|slot| !slot.is_temporary && !slot.position.is_lost)
+}
+
+/// Waits until the timeline has all WAL that is kept, or has stopped for good. That is the committed WAL up to `reachable`, and `tail`.
+async fn ingest_the_rest(timeline: &Timeline, reachable: Lsn, tail: Option<Tail>) -> Result<(), String> {
+    let end = tail.as_ref().map_or(reachable, |tail| tail.end);
     let (mut reached, mut moved_at) = (Lsn::INVALID, now());
     loop {
         let lsn = timeline.store().last_record_lsn().max(timeline.archive_read_to());
-        if lsn >= remains.reachable || timeline.stopped().is_some() {
+        if lsn >= end || timeline.stopped().is_some() {
             return Ok(());
         }
         if lsn > reached {
             (reached, moved_at) = (lsn, now());
         } else if moved_at.elapsed() > INGEST_STALL_MAX {
-            return Err(format!("its WAL from {lsn} to {} exists, but cannot be read at present", remains.reachable));
+            return Err(format!("its WAL from {lsn} to {end} exists, but cannot be read at present"));
         }
-        timeline.ask_for_archive();
+        timeline.ask_for_tail(tail.clone());
         sleep(LOOK_PAUSE).await;
     }
 }

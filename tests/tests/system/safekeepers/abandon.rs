@@ -182,6 +182,36 @@ fn neither_a_replica_nor_a_slot_goes_on_behind_commits_that_are_given_up() {
 }
 
 #[test]
+fn a_branch_with_a_slot_keeps_the_commits_that_its_survivor_does_not_know_to_be_committed() {
+    let cluster = Cluster::up("abandon-tail");
+    cluster.set_and_restart(&[LOGICAL]);
+    let mut session = cluster.session();
+    session.must("create table t as select 1 i");
+    session.must("select pg_create_logical_replication_slot('s', 'test_decoding')");
+    session.must("insert into t values (2)");
+    cluster.kill(&cluster.nth("pageserver", 0));
+    kill(&cluster, 1);
+    session.must("insert into t values (3)");
+    // It stores the position of the last commit only now and then.
+    kill(&cluster, 3);
+    cluster.must(&["endpoint", "stop", "main", "--immediate"]);
+    kill(&cluster, 2);
+    [1, 2].into_iter().for_each(|id| wipe(&cluster, id));
+    failed_up(&cluster);
+
+    cluster.must(&["safekeeper", "abandon", "1", "2", "--yes"]);
+    cluster.start();
+    cluster.sql("insert into t values (4)");
+    let state = "select sum(i), (select count(*) from pg_replication_slots where plugin is not null) from t";
+    assert_eq!(cluster.sql(state), "10|0");
+    wait_uploaded(&cluster);
+    cluster.must(&["down"]);
+    fs::remove_dir_all(cluster.dir.join("pageserver-1")).unwrap();
+    cluster.start();
+    assert_eq!(cluster.sql(state), "10|0");
+}
+
+#[test]
 fn the_final_report_calls_no_commit_lost_that_a_running_endpoint_has_saved() {
     let cluster = Cluster::prepare("abandon-saved");
     cluster.must(&["up", "--detach", "--port-base", &cluster.port_base.to_string()]);
