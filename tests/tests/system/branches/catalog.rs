@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 const EXPECTED: &str = "select json_build_object(
     'roles', (select json_agg(json_build_object('oid', oid::int8, 'name', rolname, 'superuser', rolsuper,
         'can_login', rolcanlogin, 'create_databases', rolcreatedb,
-        'verifier', case when length(rolpassword) < 1000 then rolpassword end,
+        'verifier', case when length(rolpassword) < 1000 or pg_column_compression(rolpassword) is null
+            and (select reltoastrelid = 0 from pg_class where relname = 'pg_authid') then rolpassword end,
         'valid_until_us', case rolvaliduntil when 'infinity' then null when '-infinity' then -9223372036854775808
             else (extract(epoch from rolvaliduntil) * 1000000)::int8 end) order by rolname) from pg_authid where oid <> 99999),
     'databases', (select json_agg(json_build_object('oid', oid::int8, 'name', datname, 'owner', datdba::int8,
@@ -93,7 +94,8 @@ fn the_catalog_of_a_branch_is_what_sql_shows_at_every_lsn() {
     session.must("begin; alter role ann password 'crashed'; create role crashed");
     let last = compare("a name that is not UTF-8");
     assert!(role(&last, "ann")["verifier"].as_str().unwrap().starts_with("SCRAM-SHA-256$"));
-    assert_eq!((&role(&last, "r2")["verifier"], role(&last, "r3")), (&Value::Null, &Value::Null));
+    assert_eq!(role(&last, "r2")["verifier"].is_null(), ironpage_tests::postgres::major() < 18);
+    assert_eq!(role(&last, "r3"), &Value::Null);
 
     cluster.kill(&cluster.process("postgres", &main));
     tenant.must(&["endpoint", "stop", &main]);
