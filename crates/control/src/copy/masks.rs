@@ -1,5 +1,8 @@
 //! Replaces values in the rows of COPY's text format (Postgres's manual, "COPY", "Text Format").
 
+// Nothing iterates over the hash table, and its random key keeps users from choosing values that collide.
+#![allow(clippy::disallowed_types)]
+
 use crate::error::{Error, Result};
 use ironpage_control_api::{Mask, MaskingRule};
 use ring::hmac;

@@ -36,8 +36,9 @@ impl Branches {
         });
         // The rest may create a slot.
         let ingested = ingest_the_rest(&timeline, remains.reachable, tail).await;
+        // If ingest has stopped, a new timeline would lack the rest.
         if let Some((survivor, report)) = remains.survivor
-            && !has_slots(&timeline).await
+            && (timeline.stopped().is_some() || !has_slots(&timeline).await)
         {
             let end = report.end.lsn;
             self.record(branch, mover::forced(&assignment_of(branch)?, survivor, remains.others, remains.term)).await?;
