@@ -38,7 +38,10 @@ impl Supervisor {
             self.record = self.record.after_term(Term(0));
             self.tell();
         }
-        let (won, mut members) = self.elect(&place, rule)?;
+        let Some((won, mut members)) = self.elect(&place, rule)? else {
+            log::write(log::Level::Info, &format!("branch '{}' has got a new timeline during the election", place.branch.name));
+            return Ok(End::Replaced);
+        };
         let elected = began.elapsed();
         log::write(
             log::Level::Info,
@@ -111,14 +114,16 @@ impl Supervisor {
         }
     }
 
-    /// Tries until it wins a term, and says what is missing. Also returns the newest members that it has heard of.
-    fn elect(&mut self, place: &Place, rule: Rule) -> Result<(Won, Contacts)> {
+    /// Tries until it wins a term, and says what is missing. Also returns the newest members that it has heard of. `None` if
+    /// the branch has another timeline by now, as after `safekeeper abandon`. The old one may never have a quorum again.
+    fn elect(&mut self, place: &Place, rule: Rule) -> Result<Option<(Won, Contacts)>> {
         let (mut attempts, mut known) = (0, None);
         loop {
             match self.try_elect(place, rule, &mut known) {
-                Ok(Some(elected)) => return Ok(elected),
+                Ok(Some(elected)) => return Ok(Some(elected)),
                 // The members have changed, which is no failure.
                 Ok(None) => {}
+                Err(Error::NoQuorum { .. } | Error::Endpoint(_)) if self.is_replaced(place) => return Ok(None),
                 Err(error @ (Error::NoQuorum { .. } | Error::Endpoint(_))) => {
                     self.wait_out_unless_gone(&error, place, &mut attempts)?
                 }
@@ -129,6 +134,10 @@ impl Supervisor {
                 self.refresh_roster();
             }
         }
+    }
+
+    fn is_replaced(&self, place: &Place) -> bool {
+        self.place().is_ok_and(|now| now.branch.id != place.branch.id)
     }
 
     /// One attempt. `known` carries the members from each attempt to the next.

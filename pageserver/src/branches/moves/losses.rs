@@ -50,6 +50,10 @@ impl Branches {
             let look = async |branch: &std::rc::Rc<BranchRecord>| {
                 let timeline = self.timeline(branch)?;
                 let remains = self.remains(branch, &timeline, lost, contents.as_ref()).await?;
+                // Only this process may have some of what is reported as kept. A full disk must not prevent the report.
+                if remains.survivor.is_none() {
+                    let _ = timeline.store().flush().await;
+                }
                 let last_commit = timeline.time_at(timeline.store().last_record_lsn()).await.ok().flatten();
                 let kept_lsn = remains.survivor.map_or(remains.reachable, |(_, report)| report.end.lsn);
                 losses.borrow_mut().push(Loss {

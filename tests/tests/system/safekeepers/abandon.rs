@@ -212,6 +212,29 @@ fn a_branch_with_a_slot_keeps_the_commits_that_its_survivor_does_not_know_to_be_
 }
 
 #[test]
+fn what_is_reported_as_kept_survives_a_kill_of_the_pageserver_and_an_early_start_finds_the_new_timeline() {
+    let cluster = Cluster::up("abandon-memory");
+    let mut session = cluster.session();
+    session.must("create table t as select 1 i");
+    kill(&cluster, 3);
+    let acknowledged = lsn(&session.must("insert into t values (2) returning pg_current_wal_insert_lsn()"));
+    wait_until("the pageserver has it", MINUTE, || lsn(&cluster.branch("main").last_record_lsn) > acknowledged);
+    cluster.must(&["endpoint", "stop", "main", "--immediate"]);
+    for id in [1, 2] {
+        kill(&cluster, id);
+        wipe(&cluster, id);
+    }
+    failed_up(&cluster);
+    assert!(lsn_of(&cluster.json(&["status"])["losses"][0]["kept_lsn"]) > acknowledged);
+    cluster.kill(&cluster.nth("pageserver", 0));
+    failed_up(&cluster);
+
+    cluster.must(&["safekeeper", "abandon", "1", "2", "--yes", "--no-wait"]);
+    cluster.must(&["endpoint", "start", "main"]);
+    assert_eq!(cluster.sql("select sum(i) from t"), "3");
+}
+
+#[test]
 fn the_final_report_calls_no_commit_lost_that_a_running_endpoint_has_saved() {
     let cluster = Cluster::prepare("abandon-saved");
     cluster.must(&["up", "--detach", "--port-base", &cluster.port_base.to_string()]);
