@@ -501,6 +501,11 @@ impl Store {
         self.inner.config.memory_bytes_max
     }
 
+    /// Whether the open memory layer is above its limit, because it could not be frozen.
+    pub fn is_full(&self) -> bool {
+        self.inner.state.borrow().open_bytes() > self.inner.config.memory_bytes_max
+    }
+
     /// Bytes of all memory layers, on all cores.
     pub fn memory_bytes(&self) -> usize {
         let state = self.inner.state.borrow();

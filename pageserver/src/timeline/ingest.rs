@@ -154,7 +154,8 @@ impl Timeline {
                 Decoded::Copy(copy, taken) => return Ok(Turn::Copy(copy, taken)),
                 Decoded::NeedBytes => return Ok(Turn::NeedBytes),
             }
-            if is_time_up(self.totals.get(), began) {
+            // Within a turn's time, page images can fill several megabytes.
+            if self.store.is_full() || is_time_up(self.totals.get(), began) {
                 return Ok(Turn::TimeIsUp);
             }
         }

@@ -127,8 +127,8 @@ fn a_copied_database_takes_no_more_memory_than_anything_else() {
         let watching = watch_memory(&timeline, &most);
         feed(&timeline, &wal, wal.end).await;
         watching.abort();
-        // Each layer may exceed its limit by the bytes that one turn of ingest puts. The copy alone has 19 MiB.
-        assert!(most.get() > LIMIT && most.get() < 3 * LIMIT + (8 << 20), "{} bytes in memory", most.get());
+        // Each of the three layers may exceed its limit by one record, and by one chunk of memory. The copy alone has 19 MiB.
+        assert!(most.get() > LIMIT && most.get() < 3 * LIMIT + (4 << 20), "{} bytes in memory", most.get());
         let compared = compare(&timeline, &oracle).await;
         worker.stop();
         compared
