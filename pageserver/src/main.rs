@@ -56,7 +56,8 @@ struct Arguments {
     /// Directory of PostgreSQL's programs: `pg_config --bindir` says which. The oldest installed version if not given.
     #[arg(long, value_name = "DIR")]
     postgres_bindir: Option<PathBuf>,
-    /// Directories of other major versions. Those in /usr/lib/postgresql, /usr/pgsql-N and the PATH are found without this.
+    /// Directories with the programs of other major versions. The pageserver searches /usr/lib/postgresql, /usr/pgsql-N and the
+    /// PATH by itself.
     #[arg(long, value_name = "DIR,...", value_delimiter = ',')]
     more_postgres_bindirs: Vec<PathBuf>,
     /// The library that makes the `postgres` of --postgres-bindir a redo worker; beside this program if not given. Those for other

@@ -47,7 +47,7 @@ use ironpage_io::{fs, spawn};
 use ironpage_layout::bucket::Item;
 use ironpage_layout::layer::LayerRecord;
 use ironpage_layout::members::Membership;
-use ironpage_layout::{TenantId, TimelineId};
+use ironpage_layout::{Lsn, TenantId, TimelineId};
 use problems::Problems;
 use publish::Facts;
 use std::cell::{Cell, RefCell};
@@ -231,6 +231,12 @@ impl Mirrors {
         let is_there = || mirror.tracker.borrow().complete().into_iter().chain(&*mirror.inherited.borrow()).any(has_base);
         let _ = timeout(BASE_WAIT, mirror.wait_until(|| is_there() || mirror.is_failing())).await;
         if is_there() { Ok(()) } else { Err(self.holdup(branch.tenant).unwrap_or("its upload is still running".into())) }
+    }
+
+    /// How far the bucket has a timeline's WAL without a gap that can still be filled. `None` without a bucket.
+    pub fn uploaded_wal(&self, timeline: &Timeline) -> Option<Lsn> {
+        self.shared.as_ref()?;
+        Some(self.get(timeline.tenant()).and_then(|mirror| mirror.wal.stored_lsn(timeline.id())).unwrap_or_default())
     }
 
     /// Gives a tenant its mirror, unless it has one. The mirror of a tenant without records deletes its objects.

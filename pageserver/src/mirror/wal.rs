@@ -79,6 +79,10 @@ impl Archived {
         let mut uploads = self.archive.jobs(self.head?, now()).filter(|(_, job)| matches!(job, Job::Upload(_)));
         uploads.next().map(|(piece, _)| self.archive.stored_from(piece.begin))
     }
+
+    fn stored_lsn(&self) -> Option<Lsn> {
+        self.first_gap().or(self.head)
+    }
 }
 
 /// The WAL that a timeline's window needs, and the records between mark and start of the snapshots that branches can be made from.
@@ -101,6 +105,10 @@ impl Wal {
 
     pub fn bytes(&self) -> u64 {
         self.timelines.borrow().values().map(|archived| archived.archive.bytes()).sum()
+    }
+
+    pub fn stored_lsn(&self, id: TimelineId) -> Option<Lsn> {
+        self.timelines.borrow().get(&id)?.stored_lsn()
     }
 
     /// Returns a condition that holds once the bucket has all WAL that is due now.
@@ -246,7 +254,7 @@ impl Mirror {
             let lsn = self.written(branches, *id)?.committed_lsn();
             let said = self.tracker.borrow().confirmed().and_then(|facts| Some(facts.timelines.get(id)?.wal_confirmed));
             let said = said.unwrap_or(self.written(branches, *id)?.record().start_lsn);
-            let stored_lsn = archived.first_gap().or(archived.head).unwrap_or_default();
+            let stored_lsn = archived.stored_lsn().unwrap_or_default();
             (lsn > archived.archive.confirmed().min(said)).then_some(Head { tenant: self.tenant, timeline: *id, lsn, stored_lsn })
         };
         self.wal.timelines.borrow().iter().filter_map(head).collect()

@@ -296,11 +296,14 @@ impl Receiver {
     }
 
     /// Ingests WAL from the bucket, because a safekeeper has deleted it. This happens only if the pageserver's files are older than
-    /// the ones that it had uploaded, or if safekeepers are lost.
+    /// the ones that it had uploaded, or if safekeepers are lost. In that case, it also ingests the survivor's [`Tail`].
     async fn follow_archive(&mut self, why: String) -> Result<Left, IngestStop> {
         let timeline = self.timeline.clone();
-        let mut wal = WalSource::new(&timeline, &[], Lsn::MAX);
-        while let Ok(bytes) = wal.read(self.stream.position()).await {
+        let (survivor, end) = timeline.tail().map_or((None, Lsn::MAX), |tail| (Some(tail.address), tail.end));
+        let mut wal = WalSource::new(&timeline, survivor.as_slice(), end);
+        while self.stream.position() < end
+            && let Ok(bytes) = wal.read(self.stream.position()).await
+        {
             match self.take(self.stream.position(), bytes).await {
                 Err(error) if error.is_of_the_stream() => {
                     wal.distrust(error.to_string());
@@ -311,27 +314,7 @@ impl Receiver {
         }
         timeline.note_archive_read(self.stream.position());
         self.stream.rewind();
-        if let Some(tail) = timeline.take_wanted_tail().filter(|tail| tail.end > self.stream.position()) {
-            self.follow_tail(tail).await?;
-            self.stream.rewind();
-        }
         Ok(Left::Failed(why))
-    }
-
-    /// Ingests as much of it as comes. Whoever wants it asks again.
-    async fn follow_tail(&mut self, Tail { address, term, end }: Tail) -> Result<(), IngestStop> {
-        let hello = self.timeline.hello();
-        let opening = Source::open_log_of(term, &address, &hello, self.stream.position()..end);
-        let Ok(Ok(mut source)) = timeout(SILENCE_MAX, opening).await else { return Ok(()) };
-        while self.stream.position() < end
-            && let Ok(Event::Wal { begin, bytes, .. }) = timeout(SILENCE_MAX, source.next()).await
-        {
-            match self.take(begin, bytes).await {
-                Err(error) if error.is_of_the_stream() => break,
-                taken => taken?,
-            }
-        }
-        Ok(())
     }
 
     /// Takes WAL that is damaged on every safekeeper from the bucket. If that lacks it too, ingest stops until a copy is repaired.

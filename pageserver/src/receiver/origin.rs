@@ -1,5 +1,6 @@
 //! The settings of a reader of a timeline's WAL. They can move to another core before their first use.
 
+use super::Tail;
 use crate::timeline::Timeline;
 use ironpage_bucket::Bucket;
 use ironpage_io::cores::Kept;
@@ -13,6 +14,7 @@ pub struct Origin {
     pub start_lsn: Lsn,
     /// The safekeeper that feeds ingest. It is known to be up, and to have the newest WAL.
     pub(super) feeder: Option<SocketAddr>,
+    pub(super) tail: Option<Tail>,
     pub(super) bucket: Option<Kept<Bucket>>,
 }
 
@@ -22,6 +24,7 @@ impl Origin {
             hello: timeline.hello(),
             start_lsn: timeline.record().start_lsn,
             feeder: timeline.heard().safekeeper,
+            tail: timeline.tail(),
             bucket: timeline.store().bucket_config().map(|config| Kept::new(config.bucket.clone())),
         }
     }

@@ -64,7 +64,7 @@ impl Source {
         Source::start(address, index, &timeline.hello(), (Term(0), start), Rc::downgrade(timeline)).await
     }
 
-    /// Asks for a part of the log of `term`, committed or not. Such WAL must never be ingested.
+    /// Asks for a part of the log of `term`, committed or not. Such WAL may be ingested only if it is a [`Tail`](super::Tail).
     pub async fn open_log_of(term: Term, address: &Address, hello: &Hello, wal: Range<Lsn>) -> Result<Source, FrameError> {
         let start = WalStart { from: wal.start.0.into(), until: wal.end.0.into(), uncommitted: 2.into(), reserved: 0.into() };
         Source::start(address, 0, hello, (term, start), Weak::new()).await

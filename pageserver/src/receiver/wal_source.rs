@@ -188,8 +188,13 @@ impl<'a> WalSource<'a> {
         let feeds = safekeepers.iter().position(|address| Some(address.socket) == self.origin.feeder).unwrap_or_default();
         let index_of = |turn| (feeds + first + turn) % safekeepers.len();
         let untried = (first..safekeepers.len()).take_while(|place| !self.misses.contains_key(place)).count();
-        let open =
-            async |turn| Source::open(&safekeepers[index_of(turn)], index_of(turn), &self.origin.hello, at, self.until).await;
+        let open = async |turn| {
+            let (address, hello) = (&safekeepers[index_of(turn)], &self.origin.hello);
+            match self.origin.tail.as_ref().filter(|tail| tail.address == *address) {
+                Some(tail) => Source::open_log_of(tail.term, address, hello, at..self.until).await,
+                None => Source::open(address, index_of(turn), hello, at, self.until).await,
+            }
+        };
         let (passed, source) = hedged(untried, open).await?;
         for turn in 0..passed {
             self.leave(Miss::Slow, format!("{} is slow to answer", safekeepers[index_of(turn)]));

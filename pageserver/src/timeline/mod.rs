@@ -102,7 +102,7 @@ pub struct Timeline {
     /// Whether a primary's start was compared with the bucket's WAL.
     is_start_checked: Cell<bool>,
     archive_read_to: Cell<Lsn>,
-    wanted_tail: RefCell<Option<Tail>>,
+    tail: RefCell<Option<Tail>>,
     slots: RefCell<slots::Slots>,
     replicas: RefCell<replicas::Replicas>,
 }
@@ -198,7 +198,7 @@ impl Timeline {
             waiters: Rc::default(),
             heard: Cell::default(),
             wants_archive: Cell::new(false),
-            wanted_tail: RefCell::default(),
+            tail: RefCell::default(),
             is_start_checked: Cell::new(false),
             archive_read_to: Cell::default(),
             slots: RefCell::default(),
@@ -344,14 +344,13 @@ impl Timeline {
         }
     }
 
-    /// Like [`Timeline::ask_for_archive`]. The receiver then also ingests `tail`.
-    pub fn ask_for_tail(&self, tail: Option<Tail>) {
-        self.wanted_tail.replace(tail);
-        self.ask_for_archive();
+    /// While a tail is set, ingest and the uploads treat all of it as committed.
+    pub fn set_tail(&self, tail: Option<Tail>) {
+        self.tail.replace(tail);
     }
 
-    pub fn take_wanted_tail(&self) -> Option<Tail> {
-        self.wanted_tail.take()
+    pub fn tail(&self) -> Option<Tail> {
+        self.tail.borrow().clone()
     }
 
     /// Whether [`Timeline::ask_for_archive`] was called since the last time.

@@ -6,7 +6,7 @@ use std::time::Duration;
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Replaces the running pageserver by another one, whose behaviour `fault` changes (fault.rs there).
-fn replace_pageserver(cluster: &Cluster, fault: &str) {
+pub fn replace_pageserver(cluster: &Cluster, fault: &str) {
     cluster.kill(&cluster.nth("pageserver", 0));
     let up =
         cluster.command(&["up", "--detach", "--no-restart"]).env("IRONPAGE_FAULT", fault).output().expect("running ironpage");

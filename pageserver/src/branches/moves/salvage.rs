@@ -7,7 +7,7 @@ use crate::branches::replace::{children_of, hidden_name, successor};
 use crate::branches::{BranchError, micros, now_us};
 use crate::metadata::{BranchKind, BranchRecord, Record, Replacement, State, archived};
 use crate::receiver::Tail;
-use crate::timeline::{At, Keepers, Timeline, TimelineError};
+use crate::timeline::{At, Keepers, Stopped, Timeline, TimelineError};
 use ironpage_consensus::mover;
 use ironpage_daemon::warn;
 use ironpage_io::time::{now, sleep};
@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// How long ingest may stand still before the attempt is given up for the time being.
 const INGEST_STALL_MAX: Duration = Duration::from_secs(10);
+/// How long the upload of the old timeline's WAL may stand still before the branch goes on without it.
+const UPLOAD_STALL_MAX: Duration = Duration::from_secs(30);
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
 impl Branches {
@@ -34,11 +36,12 @@ impl Branches {
         let tail = remains.survivor.and_then(|(node, report)| {
             Some(Tail { address: self.pool().address(node)?, term: report.accepted, end: report.end.lsn })
         });
-        // The rest may create a slot.
-        let ingested = ingest_the_rest(&timeline, remains.reachable, tail).await;
-        // If ingest has stopped, a new timeline would lack the rest.
+        let end = tail.as_ref().map_or(remains.reachable, |tail| tail.end);
+        let _kept = KeptTail::set(&timeline, tail);
+        // This comes first, because the last WAL may create a slot.
+        let ingested = ingest_up_to(&timeline, end).await;
         if let Some((survivor, report)) = remains.survivor
-            && (timeline.stopped().is_some() || !has_slots(&timeline).await)
+            && !has_slots(&timeline).await
         {
             let end = report.end.lsn;
             self.record(branch, mover::forced(&assignment_of(branch)?, survivor, remains.others, remains.term)).await?;
@@ -46,9 +49,31 @@ impl Branches {
             return Ok(());
         }
         ingested?;
+        if remains.survivor.is_some() {
+            if let Some(Stopped { why, .. }) = timeline.stopped() {
+                return Err(format!(
+                    "it has replication slots, so it needs a new timeline, which would lack the commits that are not ingested. \
+                     Repair this, or make a new branch from it and delete it: {why}"
+                ));
+            }
+            self.upload_last_wal(branch, &timeline).await;
+        }
         let end = self.continue_on_new_timeline(branch, &timeline).await.map_err(in_words)?;
         warn!("branch '{name}' ({id}) has lost its majority, and goes on as a new timeline from {end}");
         Ok(())
+    }
+
+    /// An archive has no safekeepers, so the bucket must get its WAL now. Only restores to the last moments need that WAL, so a
+    /// failure does not keep the branch from going on.
+    async fn upload_last_wal(&self, branch: &BranchRecord, timeline: &Timeline) {
+        let end = timeline.store().last_record_lsn();
+        if let Err(lsn) = wait_while_moving(end, UPLOAD_STALL_MAX, || self.mirrors().uploaded_wal(timeline).unwrap_or(end)).await
+        {
+            warn!(
+                "branch '{}': the bucket lacks the WAL from {lsn} to {end}, so restores to those moments will fail",
+                branch.name
+            );
+        }
     }
 
     /// Makes the timeline an archive, and gives its name to a new one that begins at its head. Returns that head.
@@ -84,21 +109,49 @@ async fn has_slots(timeline: &Timeline) -> bool {
     timeline.slots().iter().any(|slot| !slot.is_temporary && !slot.position.is_lost)
 }
 
-/// Waits until the timeline has all WAL that is kept, or has stopped for good. That is the committed WAL up to `reachable`, and `tail`.
-async fn ingest_the_rest(timeline: &Timeline, reachable: Lsn, tail: Option<Tail>) -> Result<(), String> {
-    let end = tail.as_ref().map_or(reachable, |tail| tail.end);
+/// Takes the tail back when it is dropped, because a survivor serves it only until the next election.
+struct KeptTail<'a>(&'a Timeline);
+
+impl KeptTail<'_> {
+    fn set(timeline: &Timeline, tail: Option<Tail>) -> KeptTail<'_> {
+        timeline.set_tail(tail);
+        KeptTail(timeline)
+    }
+}
+
+impl Drop for KeptTail<'_> {
+    fn drop(&mut self) {
+        self.0.set_tail(None);
+    }
+}
+
+/// Waits until the timeline has the WAL up to `end`, or has stopped for good.
+async fn ingest_up_to(timeline: &Timeline, end: Lsn) -> Result<(), String> {
+    let position = || {
+        let lsn =
+            if timeline.stopped().is_some() { end } else { timeline.store().last_record_lsn().max(timeline.archive_read_to()) };
+        if lsn < end {
+            timeline.ask_for_archive();
+        }
+        lsn
+    };
+    let reached = wait_while_moving(end, INGEST_STALL_MAX, position).await;
+    reached.map_err(|lsn| format!("its WAL from {lsn} to {end} exists, but cannot be read at present"))
+}
+
+/// Waits until `position` reaches `end`. The error is the position at which it has stood still for `stall_max`.
+async fn wait_while_moving(end: Lsn, stall_max: Duration, position: impl Fn() -> Lsn) -> Result<(), Lsn> {
     let (mut reached, mut moved_at) = (Lsn::INVALID, now());
     loop {
-        let lsn = timeline.store().last_record_lsn().max(timeline.archive_read_to());
-        if lsn >= end || timeline.stopped().is_some() {
+        let lsn = position();
+        if lsn >= end {
             return Ok(());
         }
         if lsn > reached {
             (reached, moved_at) = (lsn, now());
-        } else if moved_at.elapsed() > INGEST_STALL_MAX {
-            return Err(format!("its WAL from {lsn} to {end} exists, but cannot be read at present"));
+        } else if moved_at.elapsed() > stall_max {
+            return Err(lsn);
         }
-        timeline.ask_for_tail(tail.clone());
         sleep(LOOK_PAUSE).await;
     }
 }

@@ -6,6 +6,7 @@ use crate::bucket::{assert_says, wait_uploaded};
 use crate::crash::lsn;
 use crate::logical::LOGICAL;
 use crate::replicas;
+use crate::stopped_ingest::replace_pageserver;
 use ironpage_tests::{Cluster, Outcome, eventually, signal, wait_until};
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -188,10 +189,11 @@ fn a_branch_with_a_slot_keeps_the_commits_that_its_survivor_does_not_know_to_be_
     let mut session = cluster.session();
     session.must("create table t as select 1 i");
     session.must("select pg_create_logical_replication_slot('s', 'test_decoding')");
-    session.must("insert into t values (2)");
+    // The same statement as below, so that Postgres has cached the pages that it needs.
+    session.must("insert into t values (2) returning pg_current_wal_insert_lsn()");
     cluster.kill(&cluster.nth("pageserver", 0));
     kill(&cluster, 1);
-    session.must("insert into t values (3)");
+    let in_tail = session.must("insert into t values (3) returning pg_current_wal_insert_lsn()");
     // It stores the position of the last commit only now and then.
     kill(&cluster, 3);
     cluster.must(&["endpoint", "stop", "main", "--immediate"]);
@@ -209,6 +211,51 @@ fn a_branch_with_a_slot_keeps_the_commits_that_its_survivor_does_not_know_to_be_
     fs::remove_dir_all(cluster.dir.join("pageserver-1")).unwrap();
     cluster.start();
     assert_eq!(cluster.sql(state), "10|0");
+
+    // This needs the survivor's WAL, which only the bucket has by now.
+    cluster.must(&["branch", "create", "past", "--at", &in_tail]);
+    cluster.must(&["endpoint", "start", "past"]);
+    assert_eq!(cluster.try_sql_on("past", "postgres", "select sum(i) from t").as_deref(), Ok("3"));
+}
+
+#[test]
+fn no_commit_of_the_survivor_is_given_up_because_ingest_has_stopped() {
+    for has_slot in [false, true] {
+        let cluster = Cluster::up(&format!("abandon-stopped-{has_slot}"));
+        cluster.set_and_restart(&[LOGICAL]);
+        cluster.sql("create table t as select 1 i");
+        if has_slot {
+            cluster.sql("select pg_create_logical_replication_slot('s', 'test_decoding')");
+        }
+        let timeline = cluster.branch("main").id;
+        replace_pageserver(&cluster, "logical-message-unknown");
+        cluster.sql("insert into t select 2 from pg_logical_emit_message(true, 'test', 'of a later version')");
+        cluster.wait_safekeepers_level(MINUTE);
+        wait_until("ingest has stopped", MINUTE, || cluster.branch("main").ingest_stopped.is_some());
+        cluster.must(&["endpoint", "stop", "main", "--immediate"]);
+        for id in [1, 2] {
+            kill(&cluster, id);
+            wipe(&cluster, id);
+        }
+        cluster
+            .command(&["safekeeper", "abandon", "1", "2", "--yes", "--no-wait"])
+            .env("IRONPAGE_FAULT", "logical-message-unknown")
+            .output()
+            .unwrap();
+        if has_slot {
+            wait_until("status says why it waits", MINUTE, || cluster.must(&["status"]).contains("it has replication slots"));
+        } else {
+            wait_until("the survivor goes on", MINUTE, || cluster.branch("main").survives_failures == Some(1));
+        }
+        assert_eq!(cluster.branch("main").id, timeline);
+
+        cluster.kill(&cluster.nth("pageserver", 0));
+        cluster.ironpage(&["up", "--detach", "--no-restart"]);
+        cluster.must(&["safekeeper", "abandon", "1", "2"]);
+        cluster.start();
+        let state = "select sum(i), (select count(*) from pg_replication_slots where plugin is not null) from t";
+        assert_eq!(cluster.sql(state), "3|0");
+    }
 }
 
 #[test]
