@@ -4,7 +4,8 @@ use super::access::{self, Need};
 use super::call::KEY_BYTES_MAX;
 use axum::http::Method;
 use ironpage_control_api::{Failure, Waiting};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use utoipa::openapi::path::ParameterIn;
 use utoipa::{IntoParams, OpenApi};
@@ -72,7 +73,37 @@ fn build() -> Value {
             complete(path, method, route);
         }
     }
+    close_requests(&mut document);
     document
+}
+
+/// Says that no object of a request takes other fields, as `validation` checks. A type that answers have too cannot say so with
+/// `deny_unknown_fields`, because the command line must read the answers of later servers.
+fn close_requests(document: &mut Value) {
+    let paths = document["paths"].as_object().into_iter().flat_map(Map::values);
+    let routes = paths.filter_map(Value::as_object).flat_map(Map::values);
+    let mut open = Vec::from_iter(routes.flat_map(|route| references(&route["requestBody"])));
+    let mut seen = BTreeSet::new();
+    while let Some(pointer) = open.pop() {
+        if let Some(schema) = document.pointer_mut(&pointer).filter(|_| seen.insert(pointer)) {
+            open.extend(references(schema));
+            if schema.get("properties").is_some() {
+                schema["additionalProperties"] = false.into();
+            }
+        }
+    }
+}
+
+/// The JSON pointers of the schemas that `value` names.
+fn references(value: &Value) -> Vec<String> {
+    match value {
+        Value::Object(fields) => match fields.get("$ref").and_then(Value::as_str) {
+            Some(target) => vec![target.trim_start_matches('#').into()],
+            None => fields.values().flat_map(references).collect(),
+        },
+        Value::Array(items) => items.iter().flat_map(references).collect(),
+        _ => Vec::new(),
+    }
 }
 
 fn complete(path: &str, method: &str, route: &mut Value) {
@@ -137,6 +168,12 @@ mod tests {
         {
             assert!(super::access::need(route["operationId"].as_str().unwrap()).is_some(), "{}", route["operationId"]);
         }
+    }
+
+    #[test]
+    fn objects_within_requests_take_no_other_fields() {
+        let other_fields = |name: &str| super::document()["components"]["schemas"][name].get("additionalProperties").cloned();
+        assert_eq!(["PostgresSetting", "Join", "Project"].map(other_fields), [Some(false.into()), Some(false.into()), None]);
     }
 
     #[test]
