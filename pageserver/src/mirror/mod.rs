@@ -239,6 +239,13 @@ impl Mirrors {
         Some(self.get(timeline.tenant()).and_then(|mirror| mirror.wal.stored_lsn(timeline.id())).unwrap_or_default())
     }
 
+    /// How far the layers of a timeline reach in this generation's last complete inventory. `None` without a bucket.
+    pub fn uploaded_layers(&self, timeline: &Timeline) -> Option<Lsn> {
+        self.shared.as_ref()?;
+        let flushed = |mirror: Rc<Mirror>| Some(mirror.tracker.borrow().complete()?.timelines.get(&timeline.id())?.flushed);
+        Some(self.get(timeline.tenant()).and_then(flushed).unwrap_or_default())
+    }
+
     /// Gives a tenant its mirror, unless it has one. The mirror of a tenant without records deletes its objects.
     pub fn start(&self, branches: &Branches, tenant: TenantId) {
         if let Some(shared) = self.shared.as_ref().filter(|_| !branches.is_in_transit(tenant)) {

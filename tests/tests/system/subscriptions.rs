@@ -16,13 +16,13 @@ fn has_rows(cluster: &Cluster, endpoint: &str, rows: &str) -> bool {
 
 /// A subscription commits asynchronously, so its rows are visible before the safekeepers have them. A new branch may lack them
 /// until a later commit has been acknowledged.
-fn wait_for_durable_rows(cluster: &Cluster, rows: &str) {
+pub fn wait_for_durable_rows(cluster: &Cluster, rows: &str) {
     wait_until(&format!("main has {rows} rows"), MINUTE, || has_rows(cluster, "main", rows));
     cluster.sql("select pg_logical_emit_message(true, 'test', 'a synchronous commit')");
 }
 
 /// Starts a server that publishes table t with one row. Also returns the statement that subscribes to it.
-fn publisher(name: &str) -> (Stock, String) {
+pub fn publisher(name: &str) -> (Stock, String) {
     let dir = Stock::scratch(name).join("data");
     let publisher = Stock::init(&dir, &[]);
     let mut settings = File::options().append(true).open(dir.join("postgresql.conf")).unwrap();
@@ -35,7 +35,7 @@ fn publisher(name: &str) -> (Stock, String) {
 }
 
 /// Checks that the endpoint's subscription is disabled, and that dropping it leaves the original's slot at the publisher.
-fn drop_inherited(cluster: &Cluster, endpoint: &str, publisher: &Stock) {
+pub fn drop_inherited(cluster: &Cluster, endpoint: &str, publisher: &Stock) {
     wait_until(&format!("the subscription is disabled on {endpoint}"), MINUTE, || cluster.sql_on(endpoint, STATE) == "f|t");
     cluster.sql_on(endpoint, "drop subscription s");
     assert_eq!(publisher.sql("select count(*) from pg_replication_slots where slot_name = 's'"), "1", "{endpoint}");

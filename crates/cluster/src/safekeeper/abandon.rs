@@ -48,8 +48,8 @@ pub fn abandon(
         } else {
             progress::line(
                 "Their running endpoints stop at once, which empties unlogged tables. A branch with logical replication \
-                 slots, or without an up-to-date survivor, continues as after a restore. That drops its slots, and disables its \
-                 subscriptions: the endpoint's log says how to subscribe again.",
+                 slots or subscriptions, or without an up-to-date survivor, continues as after a restore. That drops its slots, and \
+                 disables its subscriptions: the endpoint's log says how to subscribe again.",
             );
         }
         confirm(&cluster)?;

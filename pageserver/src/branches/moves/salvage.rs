@@ -7,20 +7,24 @@ use crate::branches::replace::{children_of, hidden_name, successor};
 use crate::branches::{BranchError, micros, now_us};
 use crate::metadata::{BranchKind, BranchRecord, Record, Replacement, State, archived};
 use crate::receiver::Tail;
-use crate::timeline::{At, Keepers, Stopped, Timeline, TimelineError};
+use crate::reconstruct::newest_blob;
+use crate::timeline::{At, BranchPoint, Keepers, Stopped, Timeline};
 use ironpage_consensus::mover;
 use ironpage_daemon::warn;
 use ironpage_io::time::{now, sleep};
-use ironpage_layout::Lsn;
 use ironpage_layout::members::Roster;
+use ironpage_layout::rel::GLOBAL_TABLESPACE;
+use ironpage_layout::{Fork, Key, Lsn, RelTag};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How long ingest may stand still before the attempt is given up for the time being.
-const INGEST_STALL_MAX: Duration = Duration::from_secs(10);
+/// How long ingest or the upload of layers may stand still before the attempt is given up for the time being.
+const STALL_MAX: Duration = Duration::from_secs(10);
 /// How long the upload of the old timeline's WAL may stand still before the branch goes on without it.
-const UPLOAD_STALL_MAX: Duration = Duration::from_secs(30);
+const WAL_STALL_MAX: Duration = Duration::from_secs(30);
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
+/// The file that initdb gives pg_subscription: SubscriptionRelationId (catalog/pg_subscription.h).
+const PG_SUBSCRIPTION: RelTag = RelTag { tablespace: GLOBAL_TABLESPACE, database: 0, relation: 6100 };
 
 impl Branches {
     /// Takes one step after which the branch has a majority again, or no safekeepers. The error says what is in the way.
@@ -38,10 +42,11 @@ impl Branches {
         });
         let end = tail.as_ref().map_or(remains.reachable, |tail| tail.end);
         let _kept = KeptTail::set(&timeline, tail);
-        // This comes first, because the last WAL may create a slot.
+        // This comes first, because the last WAL may create a slot or a subscription.
         let ingested = ingest_up_to(&timeline, end).await;
         if let Some((survivor, report)) = remains.survivor
             && !has_slots(&timeline).await
+            && !may_subscribe(&timeline).await
         {
             let end = report.end.lsn;
             self.record(branch, mover::forced(&assignment_of(branch)?, survivor, remains.others, remains.term)).await?;
@@ -49,26 +54,38 @@ impl Branches {
             return Ok(());
         }
         ingested?;
+        if let Some(Stopped { why, .. }) = timeline.stopped().filter(|_| remains.survivor.is_some()) {
+            return Err(format!(
+                "it has replication slots or subscriptions, so it needs a new timeline, which would lack the commits that are not \
+                 ingested. Repair this, or make a new branch from it and delete it: {why}"
+            ));
+        }
+        let point = self.timelines().branch_point(&timeline, Keepers::default(), At::Head).await;
+        let point = point.map_err(|error| in_words(error.into()))?;
+        self.upload_layers(&timeline, point.lsn).await?;
         if remains.survivor.is_some() {
-            if let Some(Stopped { why, .. }) = timeline.stopped() {
-                return Err(format!(
-                    "it has replication slots, so it needs a new timeline, which would lack the commits that are not ingested. \
-                     Repair this, or make a new branch from it and delete it: {why}"
-                ));
-            }
             self.upload_last_wal(branch, &timeline).await;
         }
-        let end = self.continue_on_new_timeline(branch, &timeline).await.map_err(in_words)?;
+        let end = self.continue_on_new_timeline(branch, point).await.map_err(in_words)?;
         warn!("branch '{name}' ({id}) has lost its majority, and goes on as a new timeline from {end}");
         Ok(())
     }
 
-    /// An archive has no safekeepers, so the bucket must get its WAL now. Only restores to the last moments need that WAL, so a
-    /// failure does not keep the branch from going on.
+    /// An archive has no safekeepers. If the bucket lacked its layers, the loss of this disk would take all later commits with it.
+    async fn upload_layers(&self, timeline: &Timeline, end: Lsn) -> Result<(), String> {
+        timeline.store().flush().await.map_err(|error| error.to_string())?;
+        let mirrors = self.mirrors();
+        mirrors.upload_now(timeline.tenant());
+        wait_while_moving(end, STALL_MAX, || mirrors.uploaded_layers(timeline).unwrap_or(end)).await.map_err(|_| {
+            let why = mirrors.holdup(timeline.tenant()).unwrap_or("the upload is still running".into());
+            format!("it goes on as a new timeline once the bucket has its last commits: {why}")
+        })
+    }
+
+    /// Only restores to the last moments need the last WAL, so the branch goes on without it if the survivor's copy is damaged.
     async fn upload_last_wal(&self, branch: &BranchRecord, timeline: &Timeline) {
         let end = timeline.store().last_record_lsn();
-        if let Err(lsn) = wait_while_moving(end, UPLOAD_STALL_MAX, || self.mirrors().uploaded_wal(timeline).unwrap_or(end)).await
-        {
+        if let Err(lsn) = wait_while_moving(end, WAL_STALL_MAX, || self.mirrors().uploaded_wal(timeline).unwrap_or(end)).await {
             warn!(
                 "branch '{}': the bucket lacks the WAL from {lsn} to {end}, so restores to those moments will fail",
                 branch.name
@@ -76,11 +93,8 @@ impl Branches {
         }
     }
 
-    /// Makes the timeline an archive, and gives its name to a new one that begins at its head. Returns that head.
-    async fn continue_on_new_timeline(&self, old: &Rc<BranchRecord>, timeline: &Rc<Timeline>) -> Result<Lsn, BranchError> {
-        let point = self.timelines().branch_point(timeline, Keepers::default(), At::Head).await?;
-        // An archive gets no WAL after a restart, so its files must have everything.
-        timeline.store().flush().await.map_err(TimelineError::from)?;
+    /// Makes the timeline an archive, and gives its name to a new one that begins at `point`. Returns the LSN of that.
+    async fn continue_on_new_timeline(&self, old: &Rc<BranchRecord>, point: BranchPoint) -> Result<Lsn, BranchError> {
         let steps = Steps { journalled: || (), made: || () };
         let made = self.make_at(old, point, (hidden_name(old), BranchKind::Branch), &steps).await?;
         let until_us = self.end_of(old).await;
@@ -109,6 +123,13 @@ async fn has_slots(timeline: &Timeline) -> bool {
     timeline.slots().iter().any(|slot| !slot.is_temporary && !slot.position.is_lost)
 }
 
+/// A publisher does not send changes again that lost commits have confirmed. On a new timeline, the subscription is disabled.
+/// The answer is no only if the catalog is known to be empty. `VACUUM FULL` moves it to another file.
+async fn may_subscribe(timeline: &Timeline) -> bool {
+    let (store, size) = (timeline.store(), Key::rel_size(PG_SUBSCRIPTION, Fork::Main));
+    !newest_blob(store, size, store.last_record_lsn()).await.is_ok_and(|blocks| blocks == Some(0u32.to_le_bytes().into()))
+}
+
 /// Takes the tail back when it is dropped, because a survivor serves it only until the next election.
 struct KeptTail<'a>(&'a Timeline);
 
@@ -135,7 +156,7 @@ async fn ingest_up_to(timeline: &Timeline, end: Lsn) -> Result<(), String> {
         }
         lsn
     };
-    let reached = wait_while_moving(end, INGEST_STALL_MAX, position).await;
+    let reached = wait_while_moving(end, STALL_MAX, position).await;
     reached.map_err(|lsn| format!("its WAL from {lsn} to {end} exists, but cannot be read at present"))
 }
 

@@ -2,11 +2,13 @@
 
 use super::{MINUTE, assert_settled, dir_of, kill, replace, safekeeper, said, wipe};
 use crate::bucket::writer::Writer;
-use crate::bucket::{assert_says, wait_uploaded};
+use crate::bucket::{assert_says, up_on, wait_uploaded};
 use crate::crash::lsn;
 use crate::logical::LOGICAL;
 use crate::replicas;
 use crate::stopped_ingest::replace_pageserver;
+use crate::subscriptions::{drop_inherited, publisher, wait_for_durable_rows};
+use ironpage_tests::s3::{Fault, Server, Verb};
 use ironpage_tests::{Cluster, Outcome, eventually, signal, wait_until};
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -14,6 +16,7 @@ use std::io::Write;
 use std::os::fd::FromRawFd;
 use std::process::Output;
 use std::ptr::{null, null_mut};
+use std::time::Duration;
 
 /// Runs a command with a terminal as its input, on which `answer` is typed.
 fn on_terminal(cluster: &Cluster, arguments: &[&str], answer: &str) -> Output {
@@ -42,6 +45,13 @@ fn exact_loss(cluster: &Cluster) -> Value {
     })
 }
 
+fn lose_majority(cluster: &Cluster) {
+    for id in [1, 2] {
+        kill(cluster, id);
+        wipe(cluster, id);
+    }
+}
+
 /// `up` must start the daemons that are left, and name the way out.
 fn failed_up(cluster: &Cluster) {
     assert_says(&cluster.must_fail(1, &["up", "--no-restart"]), "`ironpage safekeeper abandon 1 2`");
@@ -54,10 +64,7 @@ fn a_current_survivor_goes_on_with_every_commit() {
     let written = Writer::start(&cluster, "main").stop();
     let (timeline, committed) = (cluster.branch("main").id, flushed(&cluster));
     cluster.wait_safekeepers_level(MINUTE);
-    for id in [1, 2] {
-        kill(&cluster, id);
-        wipe(&cluster, id);
-    }
+    lose_majority(&cluster);
     let mut waiting = cluster.session();
     waiting.send("create table never_acknowledged()");
     let loss = exact_loss(&cluster);
@@ -121,10 +128,7 @@ fn commits_that_only_the_lost_safekeepers_had_are_reported_as_certainly_lost() {
     kill(&cluster, 3);
     cluster.kill(&cluster.nth("pageserver", 0));
     let acknowledged = lsn(&session.must("insert into t values (3) returning pg_current_wal_insert_lsn()"));
-    for id in [1, 2] {
-        kill(&cluster, id);
-        wipe(&cluster, id);
-    }
+    lose_majority(&cluster);
     // A running Postgres would send its WAL to the survivor. So it crashes, once it has noticed that it has no quorum.
     let postgres = cluster.process("postgres", "main");
     wait_until("Postgres has noticed", MINUTE, || postgres.data_dir.join("ironpage.stalled").exists());
@@ -168,10 +172,7 @@ fn neither_a_replica_nor_a_slot_goes_on_behind_commits_that_are_given_up() {
         session.must("insert into t values (3)");
         wait_until("the replica has the commit", MINUTE, || reader.must(rows) == "1 2 3");
         cluster.must(&["endpoint", "stop", "main", "--immediate"]);
-        for id in [1, 2] {
-            kill(&cluster, id);
-            wipe(&cluster, id);
-        }
+        lose_majority(&cluster);
         failed_up(&cluster);
 
         cluster.must(&["safekeeper", "abandon", "1", "2", "--yes"]);
@@ -219,6 +220,54 @@ fn a_branch_with_a_slot_keeps_the_commits_that_its_survivor_does_not_know_to_be_
 }
 
 #[test]
+fn a_subscription_does_not_go_on_behind_changes_that_are_given_up() {
+    let (publisher, subscribe) = publisher("abandon-publisher");
+    let cluster = Cluster::up("abandon-subscriber");
+    cluster.sql("create table t(i int primary key)");
+    cluster.sql(&subscribe);
+    wait_for_durable_rows(&cluster, "1");
+    cluster.wait_safekeepers_level(MINUTE);
+    cluster.must(&["endpoint", "stop", "main", "--immediate"]);
+    lose_majority(&cluster);
+    cluster.must(&["safekeeper", "abandon", "1", "2", "--yes"]);
+    cluster.start();
+    drop_inherited(&cluster, "main", &publisher);
+}
+
+#[test]
+fn a_new_timeline_takes_no_commit_before_the_bucket_has_what_it_begins_with() {
+    let store = Server::start();
+    let cluster = up_on(&store, "abandon-unwritable", Duration::from_secs(1));
+    cluster.sql("create table t as select 1 i");
+    wait_uploaded(&cluster);
+    store.inject(Fault::Busy.rule().on(Verb::Put));
+    kill(&cluster, 3);
+    let acknowledged = lsn(&cluster.sql("insert into t values (2) returning pg_current_wal_insert_lsn()"));
+    wait_until("the pageserver has it", MINUTE, || lsn(&cluster.branch("main").last_record_lsn) > acknowledged);
+    cluster.must(&["endpoint", "stop", "main", "--immediate"]);
+    lose_majority(&cluster);
+    failed_up(&cluster);
+    let timeline = cluster.branch("main").id;
+    cluster.must(&["safekeeper", "abandon", "1", "2", "--yes", "--no-wait"]);
+    wait_until("status says why it waits", MINUTE, || cluster.must(&["status"]).contains("once the bucket has its last commits"));
+    assert_eq!(cluster.branch("main").id, timeline);
+
+    store.heal();
+    wait_until("it goes on", 2 * MINUTE, || cluster.branch("main").id != timeline);
+    cluster.must(&["safekeeper", "abandon", "1", "2"]);
+    cluster.start();
+    store.inject(Fault::Busy.rule().on(Verb::Put));
+    cluster.sql("insert into t values (3)");
+    let pageserver = cluster.nth("pageserver", 0);
+    cluster.kill(&pageserver);
+    fs::remove_dir_all(pageserver.data_dir).unwrap();
+    store.heal();
+    cluster.start();
+    cluster.set_and_restart(&[]);
+    assert_eq!(cluster.sql("select sum(i) from t"), "6");
+}
+
+#[test]
 fn no_commit_of_the_survivor_is_given_up_because_ingest_has_stopped() {
     for has_slot in [false, true] {
         let cluster = Cluster::up(&format!("abandon-stopped-{has_slot}"));
@@ -233,10 +282,7 @@ fn no_commit_of_the_survivor_is_given_up_because_ingest_has_stopped() {
         cluster.wait_safekeepers_level(MINUTE);
         wait_until("ingest has stopped", MINUTE, || cluster.branch("main").ingest_stopped.is_some());
         cluster.must(&["endpoint", "stop", "main", "--immediate"]);
-        for id in [1, 2] {
-            kill(&cluster, id);
-            wipe(&cluster, id);
-        }
+        lose_majority(&cluster);
         cluster
             .command(&["safekeeper", "abandon", "1", "2", "--yes", "--no-wait"])
             .env("IRONPAGE_FAULT", "logical-message-unknown")
@@ -267,10 +313,7 @@ fn what_is_reported_as_kept_survives_a_kill_of_the_pageserver_and_an_early_start
     let acknowledged = lsn(&session.must("insert into t values (2) returning pg_current_wal_insert_lsn()"));
     wait_until("the pageserver has it", MINUTE, || lsn(&cluster.branch("main").last_record_lsn) > acknowledged);
     cluster.must(&["endpoint", "stop", "main", "--immediate"]);
-    for id in [1, 2] {
-        kill(&cluster, id);
-        wipe(&cluster, id);
-    }
+    lose_majority(&cluster);
     failed_up(&cluster);
     assert!(lsn_of(&cluster.json(&["status"])["losses"][0]["kept_lsn"]) > acknowledged);
     cluster.kill(&cluster.nth("pageserver", 0));
@@ -368,10 +411,7 @@ fn wal_that_a_child_has_come_off_is_never_written_again() {
     // The pageserver forgets what it had in memory. The bucket may or may not have it.
     cluster.kill(&cluster.nth("pageserver", 0));
     cluster.must(&["endpoint", "stop", "main", "--immediate"]);
-    for id in [1, 2] {
-        kill(&cluster, id);
-        wipe(&cluster, id);
-    }
+    lose_majority(&cluster);
     failed_up(&cluster);
     let loss = &cluster.json(&["safekeeper", "abandon", "1", "2", "--yes"])["losses"][0];
     assert!(lsn_of(&loss["kept_lsn"]) >= fork || lsn_of(&loss["certainly_lost_to_lsn"]) >= fork, "{loss}");
