@@ -32,7 +32,7 @@ use ironpage_bucket::owner::{Heartbeat, Verdict, verdict};
 use ironpage_daemon::{info, warn};
 use ironpage_io::backoff::Backoff;
 use ironpage_io::futures::join;
-use ironpage_io::time::timeout;
+use ironpage_io::time::{now, timeout};
 use ironpage_io::{IoError, fs};
 use ironpage_layout::TenantId;
 use ironpage_layout::bucket::{Epoch, Name, Owner, Version};
@@ -47,7 +47,7 @@ use std::time::Duration;
 
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// Errors are shown once the pause is this long. Before that, the safekeepers may just be starting.
+/// Errors are shown once the recovery has taken this long. Before that, the safekeepers may just be starting.
 const QUIET: Duration = Duration::from_secs(1);
 /// A survey is announced once it has taken this long. A store that never answers causes no error for minutes.
 const SLOW: Duration = Duration::from_secs(3);
@@ -163,15 +163,15 @@ pub async fn recover(config: &TimelinesConfig, worker: &Worker, pool: &Pool) -> 
     let (dir, marker, Some(bucket)) = (&config.dir, config.dir.join(RECOVERING_FILE), &config.store.bucket) else {
         return Ok(());
     };
-    let (mut backoff, mut said) = (Backoff::new(RETRY_MIN, RETRY_MAX), String::new());
+    let (mut backoff, begun, mut shown) = (Backoff::new(RETRY_MIN, RETRY_MAX), now(), None::<String>);
     while !fs::exists(dir.join(JOURNAL_FILE)).await? && (fs::exists(&marker).await? || tenant_dirs(dir).await?.is_empty()) {
-        match Attempt::new(config, bucket, worker, pool).run().await {
+        match Attempt::new(config, bucket, worker, pool).run(shown.as_deref()).await {
             Err(error) if error.may_pass() => {
-                let text = format!("its directory is empty, and it waits to find out what belongs there: {error}");
-                if backoff.pause() >= QUIET {
+                if begun.elapsed() >= QUIET {
+                    let text = format!("its directory is empty, and it waits to find out what belongs there: {error}");
                     announce(dir, &text).await?;
-                    if std::mem::replace(&mut said, text) != said {
-                        warn!("{said}");
+                    if shown.replace(error.to_string()) != shown {
+                        warn!("{text}");
                     }
                 }
                 backoff.wait().await;
@@ -254,7 +254,8 @@ impl<'a> Attempt<'a> {
         Attempt { config, bucket, worker, pool, registered, heartbeats, unheard, expected }
     }
 
-    async fn run(mut self) -> Result<(), RecoveryError> {
+    /// An attempt can take long to fail, so its announcements repeat why the one before has failed.
+    async fn run(mut self, last_failure: Option<&str>) -> Result<(), RecoveryError> {
         let dir = &self.config.dir;
         let tenants = if self.bucket.placements.is_some() { BTreeMap::new() } else { self.survey_aloud().await? };
         let mut all = Vec::new();
@@ -280,7 +281,8 @@ impl<'a> Attempt<'a> {
         for (number, (tenant, newest)) in (1..).zip(&tenants) {
             let text = format!("recovering tenant {number} of {} from {}", tenants.len(), self.bucket.bucket.url());
             info!("{text}");
-            announce(dir, &text).await?;
+            announce(dir, &last_failure.map_or(text.clone(), |why| format!("{text}. The last attempt has failed: {why}")))
+                .await?;
             match self.recover_tenant((*tenant, None), *newest, Loss::Refused).await? {
                 Ok(recovered) => all.push(recovered),
                 Err(tenant) => {

@@ -4,7 +4,7 @@ use super::trimming::wait_trimmed;
 use super::writer::{Writer, check_rows};
 use super::{MINUTE, is_done, items, lose_and_restore, switch_wal, up_on, wait_confirmed, wait_for_problem};
 use crate::amount;
-use crate::collection::{LONG, set_history};
+use crate::collection::{LONG, Load, set_history};
 use ironpage_tests::s3::{Deletions, Fault, Server, Verb};
 use ironpage_tests::wait_until;
 use std::time::Duration;
@@ -157,4 +157,22 @@ fn a_branch_is_behind_while_the_bucket_lacks_the_wal_of_its_ancestor() {
     store.heal();
     wait_confirmed(&cluster);
     assert_eq!(child()["lag_seconds"], 0);
+}
+
+#[test]
+fn a_recovery_that_begins_again_says_why() {
+    let store = Server::start();
+    let cluster = up_on(&store, "bucket-recovery-again", Duration::from_secs(1));
+    cluster.sql("create table t as select 1 i");
+    wait_confirmed(&cluster);
+    let pageserver = cluster.nth("pageserver", 0);
+    let mut command = cluster.command_of(&pageserver);
+    cluster.kill(&pageserver);
+    std::fs::remove_dir_all(&pageserver.data_dir).unwrap();
+    store.inject(Fault::Busy.rule().on(Verb::Get).keys_containing("/manifests/"));
+    let _pageserver = Load(command.spawn().unwrap());
+    let announcement = || std::fs::read_to_string(pageserver.data_dir.join("recovering")).unwrap_or_default();
+    wait_until("it says why", 2 * MINUTE, || announcement().contains("The last attempt has failed"));
+    store.heal();
+    wait_until("it has recovered", MINUTE, || cluster.ironpage(&["branch", "list"]).status.success());
 }
