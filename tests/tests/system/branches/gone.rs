@@ -35,6 +35,8 @@ fn highest_in_a_new_branch(cluster: &Cluster, name: &str) -> u64 {
     start(cluster, name);
     let shown = cluster.sql_on(name, "select max(number) from acked").parse().expect("a number");
     stop(cluster, name);
+    // A stopped endpoint keeps its port, and a test has only a few.
+    cluster.must(&["branch", "delete", name]);
     shown
 }
 
