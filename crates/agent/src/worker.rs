@@ -261,7 +261,7 @@ impl Worker<'_> {
         }
         let earlier = std::mem::replace(&mut life.warnings, warnings.clone());
         drop(life);
-        warnings.iter().filter(|warning| !earlier.contains(warning)).for_each(|warning| self.say(Level::Warn, warning));
+        news(&warnings, &earlier).for_each(|warning| self.say(Level::Warn, warning));
     }
 
     fn renew_if_due(&mut self) {
@@ -350,4 +350,19 @@ fn idle_limit(life: &Life) -> Option<Duration> {
 
 fn is_due(life: &Life) -> bool {
     life.waiting == 0 && idle_limit(life).zip(life.last_used).is_some_and(|(limit, used)| used.elapsed() >= limit)
+}
+
+/// Numbers are ignored, because a warning that says how long its cause has lasted changes every second.
+fn news<'a>(warnings: &'a [String], earlier: &'a [String]) -> impl Iterator<Item = &'a String> {
+    let words = |text: &str| text.replace(|letter: char| letter.is_ascii_digit(), "");
+    warnings.iter().filter(move |warning| !earlier.iter().any(|old| words(old) == words(warning)))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_warning_is_not_logged_again_because_its_duration_has_grown() {
+        let (earlier, now) = (["no quorum for 9421 ms".into()], ["no quorum for 10429 ms".into(), "its disk is full".into()]);
+        assert_eq!(Vec::from_iter(super::news(&now, &earlier)), [&now[1]]);
+    }
 }
