@@ -121,7 +121,7 @@ impl Mirror {
         if contents.newest_version() > self.attachment.get().uploaded {
             // These give the better advice, if they are the cause.
             self.may_delete().await?;
-            return Err(MirrorError::Outdated { holder: "the bucket has" });
+            return Err(MirrorError::Outdated { holder: super::error::BUCKET_HAS });
         }
         Ok(contents)
     }

@@ -8,6 +8,8 @@ use std::path::PathBuf;
 
 /// The holder in [`MirrorError::Outdated`] if a claim has found that.
 pub(super) const SAFEKEEPERS_HAVE: &str = "the safekeepers have";
+/// The holder if the audit has found it.
+pub(super) const BUCKET_HAS: &str = "the bucket has";
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

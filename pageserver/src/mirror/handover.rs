@@ -25,6 +25,16 @@ impl Mirrors {
         Some(mirror.end.get().or(mirror.is_contested.get().then_some(Claim::Lost)).or(won).unwrap_or(Claim::Pending))
     }
 
+    /// Returns the error for the operator if the safekeepers or the bucket are known to have a later state of the tenant than this disk.
+    pub(crate) fn why_outdated(&self, tenant: TenantId) -> Option<String> {
+        let holder = match self.claim_of(tenant)? {
+            Claim::Outdated => super::error::SAFEKEEPERS_HAVE,
+            Claim::Stuck => super::error::BUCKET_HAS,
+            _ => return None,
+        };
+        Some(MirrorError::Outdated { holder }.to_string())
+    }
+
     /// Whether this process has deleted the last object of a deleted tenant.
     pub(crate) fn has_purged(&self, tenant: TenantId) -> bool {
         self.purged.borrow().contains(&tenant)

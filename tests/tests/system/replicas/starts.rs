@@ -1,8 +1,12 @@
 //! A replica starts at any moment, whatever the primary is doing then.
 
 use super::{MINUTE, catch_up, log, same, start, start_with, wait_for};
+use crate::bucket::assert_says;
 use crate::logical::destroy_endpoint;
+use ironpage_tests::stock::must;
 use ironpage_tests::{Cluster, Outcome, wait_until};
+use std::fs;
+use std::process::Command;
 
 const IDS: &str = "select string_agg(id::text, ' ' order by id) from t";
 
@@ -102,4 +106,24 @@ fn with_thousands_of_open_subtransactions_a_start_waits_for_their_end() {
         session.must("commit; checkpoint");
     });
     assert_eq!(same(&cluster, "select count(*) from t"), "3001");
+}
+
+#[test]
+fn no_replica_starts_on_the_state_of_an_outdated_directory_of_the_pageserver() {
+    let cluster = Cluster::up("replica-outdated");
+    cluster.sql("create table t as select 1 i");
+    cluster.must(&["branch", "create", "kid"]);
+    let (dir, copy) = (cluster.nth("pageserver", 0).data_dir, cluster.dir.join("copy"));
+    cluster.must(&["down"]);
+    must(Command::new("cp").arg("-a").arg(&dir).arg(&copy));
+    cluster.start();
+    cluster.sql("insert into t values (2)");
+    cluster.must(&["branch", "reset", "kid"]);
+    cluster.must(&["down"]);
+    fs::remove_dir_all(&dir).unwrap();
+    fs::rename(&copy, &dir).unwrap();
+    cluster.ironpage(&["up", "--detach", "--no-restart"]);
+    let cause = "the pageserver's directory is older than";
+    wait_until("the pageserver has noticed", MINUTE, || cluster.must(&["status"]).contains(cause));
+    assert_says(&cluster.must_fail(1, &["endpoint", "start", "r", "--replica", "--branch", "kid"]), cause);
 }
