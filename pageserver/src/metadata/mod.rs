@@ -16,7 +16,7 @@ pub use ironpage_layout::metadata::{
     BranchKind, BranchRecord, BranchState, Former, MAX_FORMERS, Record, Replacement, TenantRecord, TenantState, is_name,
 };
 pub use journal::Journal;
-pub use state::{State, may_follow};
+pub use state::{State, lacks_majority, may_follow};
 pub(crate) use witness::Witness;
 
 #[cfg(test)]

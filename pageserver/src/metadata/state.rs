@@ -4,7 +4,7 @@ use super::{BranchRecord, BranchState, Invalid, Record, TenantRecord, TenantStat
 use ironpage_layout::members::Assignment;
 use ironpage_layout::metadata::BranchKind;
 use ironpage_layout::metadata::MAX_MEMBERS;
-use ironpage_layout::{TenantId, TimelineId};
+use ironpage_layout::{NodeId, TenantId, TimelineId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -277,6 +277,12 @@ fn names<'a>(branches: impl Iterator<Item = &'a Rc<BranchRecord>>) -> Option<Str
         1..=LISTED_MAX => Some(names.join(", ")),
         all => Some(format!("{} and {} more", names.get(..LISTED_MAX)?.join(", "), all - LISTED_MAX)),
     }
+}
+
+/// Whether the branch is written, and cannot commit without the `lost` safekeepers.
+pub fn lacks_majority(branch: &BranchRecord, lost: &[NodeId]) -> bool {
+    let left = branch.safekeepers.iter().filter(|node| !lost.contains(node)).count();
+    branch.state == BranchState::Active && !branch.safekeepers.is_empty() && left <= branch.safekeepers.len() / 2
 }
 
 /// Whether changes of the journal can lead from one record of a branch to the other.

@@ -3,7 +3,7 @@
 use super::files::{self, Suspicions};
 use super::rebuild::{Rebuild, folder_of};
 use super::{Attempt, Loss, Outcome, Recovered, RecoveryError, bundles, remove_files};
-use crate::metadata::{Record, TenantRecord};
+use crate::metadata::{Record, TenantRecord, lacks_majority};
 use crate::mirror::contents::Contents;
 use crate::mirror::registers::Registers;
 use crate::mirror::{MirrorError, attachment};
@@ -92,28 +92,29 @@ impl Attempt<'_> {
         let all = [copy, if is_deleted { None } else { contents.newest_metadata().await? }];
         let is_expected = self.expected.as_ref().map(|expected| expected.contains(&tenant));
         let has_only = |is_of_kind: fn(&Item) -> bool| contents.lengths.keys().all(is_of_kind);
-        let (name, Built { mut recovered, losses, .. }) = match all.into_iter().flatten().max_by_key(|metadata| metadata.version)
-        {
-            Some(metadata) => {
-                let source = Source { contents: &contents, metadata, generation };
-                match source.metadata.records.first() {
-                    Some(Record::Tenant(record)) => {
-                        self.bucket.bucket.open_keys(tenant).await?;
-                        (record.name.clone(), self.best_build(&source, record, loss).await?)
+        let (name, Built { mut recovered, mut losses, .. }) =
+            match all.into_iter().flatten().max_by_key(|metadata| metadata.version) {
+                Some(metadata) => {
+                    let source = Source { contents: &contents, metadata, generation };
+                    match source.metadata.records.first() {
+                        Some(Record::Tenant(record)) => {
+                            self.bucket.bucket.open_keys(tenant).await?;
+                            (record.name.clone(), self.best_build(&source, record, loss).await?)
+                        }
+                        _ => (tenant.to_string(), Built::default()),
                     }
-                    _ => (tenant.to_string(), Built::default()),
                 }
-            }
-            // Layers go up first, and no commit is taken before the rest.
-            None if is_expected != Some(true) && has_only(|item| matches!(item, Item::Layer(..))) => {
-                return Ok(Ok(Recovered::default()));
-            }
-            // The last inventory is all that stays of a deleted tenant.
-            None if is_expected == Some(false) && has_only(|item| matches!(item, Item::Inventory(_))) => {
-                (tenant.to_string(), Built { losses: Vec::new(), ..without_metadata(&contents) })
-            }
-            None => (tenant.to_string(), without_metadata(&contents)),
-        };
+                // Layers go up first, and no commit is taken before the rest.
+                None if is_expected != Some(true) && has_only(|item| matches!(item, Item::Layer(..))) => {
+                    return Ok(Ok(Recovered::default()));
+                }
+                // The last inventory is all that stays of a deleted tenant.
+                None if is_expected == Some(false) && has_only(|item| matches!(item, Item::Inventory(_))) => {
+                    (tenant.to_string(), Built { losses: Vec::new(), ..without_metadata(&contents) })
+                }
+                None => (tenant.to_string(), without_metadata(&contents)),
+            };
+        losses.extend(self.interrupted_abandon(&recovered.records));
         let report = &mut recovered.report;
         if !losses.is_empty() && loss == Loss::Refused && !planted("loss-accepted-silently") {
             remove_files(&self.config.dir, tenant).await?;
@@ -128,6 +129,21 @@ impl Attempt<'_> {
         let version = Version { epoch, generation, sequence: 0 };
         attachment::write(&self.config.dir, tenant, Attachment { copied: version, uploaded: version, is_purged: false }).await?;
         Ok(Ok(recovered))
+    }
+
+    /// `safekeeper abandon` counts the pageserver's commits as kept. Until a branch has moved, no other copy of them may exist.
+    fn interrupted_abandon(&self, records: &[Record]) -> Option<String> {
+        let abandoned = self.pool.roster()?.abandoned;
+        let mut names = records.iter().filter_map(|record| match record {
+            Record::Branch(branch) if lacks_majority(branch, &abandoned) => Some(&branch.name),
+            _ => None,
+        });
+        let first = names.next()?;
+        let more = Some(names.count()).filter(|count| *count > 0).map(|count| format!(" and {count} more")).unwrap_or_default();
+        Some(format!(
+            "branch '{first}'{more} may lack commits that `safekeeper abandon` reported as kept, and that only the pageserver's \
+             former directory had"
+        ))
     }
 
     async fn is_purged(&self, tenant: TenantId) -> Result<bool, MirrorError> {

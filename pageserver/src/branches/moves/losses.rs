@@ -2,7 +2,7 @@
 
 use super::{Branches, assignment_of};
 use crate::branches::{BranchError, to_unix_us};
-use crate::metadata::{BranchRecord, BranchState};
+use crate::metadata::{BranchRecord, lacks_majority};
 use crate::mirror::contents::Contents;
 use crate::mirror::in_parallel;
 use crate::receiver::{Event, Source, WalSource};
@@ -40,10 +40,7 @@ impl Branches {
     /// What would remain of each branch that has no majority without the `lost` safekeepers.
     pub async fn losses(&self, lost: Members) -> Result<Losses, BranchError> {
         let (state, losses) = (self.state(), RefCell::new(Vec::new()));
-        let is_hit = |branch: &&std::rc::Rc<BranchRecord>| {
-            let left = branch.safekeepers.iter().filter(|node| !lost.has(**node)).count();
-            branch.state == BranchState::Active && !branch.safekeepers.is_empty() && left <= branch.safekeepers.len() / 2
-        };
+        let is_hit = |branch: &&std::rc::Rc<BranchRecord>| lacks_majority(branch, &lost);
         for tenant in BTreeSet::from_iter(state.branches().filter(is_hit).map(|branch| branch.tenant)) {
             let contents = self.list_bucket(tenant).await?;
             let tenant_name = state.tenant(tenant).map(|tenant| tenant.name.clone()).unwrap_or_default();
@@ -54,6 +51,8 @@ impl Branches {
                 if remains.survivor.is_none() {
                     let _ = timeline.store().flush().await;
                 }
+                // The report names the slots that the branch's listing shows.
+                let _ = timeline.look_at_slots().await;
                 let last_commit = timeline.time_at(timeline.store().last_record_lsn()).await.ok().flatten();
                 let kept_lsn = remains.survivor.map_or(remains.reachable, |(_, report)| report.end.lsn);
                 losses.borrow_mut().push(Loss {

@@ -53,8 +53,10 @@ impl Branches {
                     moves.registers.push(MovingGenerationRecord { tenant: tenant.name.clone(), obstacle: None });
                 }
             }
-            // Nothing of an unrecovered tenant moves, and a safekeeper that leaves may have its WAL.
-            for tenant in self.unrecovered().into_iter().filter(|_| roster.safekeepers.len() > roster.staying().len()) {
+            // Nothing of an unrecovered tenant moves. A safekeeper that leaves may have its WAL, and once an `abandon` is complete,
+            // the tenant could not go on without its lost majority.
+            let is_changing = roster.safekeepers.len() > roster.staying().len() || !roster.abandoned.is_empty();
+            for tenant in self.unrecovered().into_iter().filter(|_| is_changing) {
                 moves.registers.push(MovingGenerationRecord { obstacle: Some(tenant.to_string()), tenant: tenant.name });
             }
         }

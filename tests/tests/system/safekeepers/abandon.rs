@@ -174,13 +174,24 @@ fn neither_a_replica_nor_a_slot_goes_on_behind_commits_that_are_given_up() {
         cluster.must(&["endpoint", "stop", "main", "--immediate"]);
         lose_majority(&cluster);
         failed_up(&cluster);
+        wait_until("the report names the replica", MINUTE, || cluster.must(&["status"]).contains("read replica r shows later"));
 
-        cluster.must(&["safekeeper", "abandon", "1", "2", "--yes"]);
+        assert_says(&said(&cluster, &["safekeeper", "abandon", "1", "2", "--yes"]), "certainly lost");
         cluster.start();
         cluster.sql("insert into t values (4)");
         shows("1 2 4");
         assert_eq!(cluster.sql("select count(*) from pg_replication_slots where plugin is not null"), "0");
     }
+}
+
+#[test]
+fn the_report_names_the_slots_that_are_dropped() {
+    let cluster = Cluster::up("abandon-slots");
+    cluster.set_and_restart(&[LOGICAL]);
+    cluster.sql("select pg_create_logical_replication_slot('feed', 'test_decoding')");
+    wait_until("the pageserver has the slot", MINUTE, || cluster.must(&["status"]).contains("feed"));
+    lose_majority(&cluster);
+    assert_says(&said(&cluster, &["safekeeper", "abandon", "1", "2", "--yes"]), "drops its replication slots: feed");
 }
 
 #[test]
@@ -234,10 +245,9 @@ fn a_subscription_does_not_go_on_behind_changes_that_are_given_up() {
     drop_inherited(&cluster, "main", &publisher);
 }
 
-#[test]
-fn a_new_timeline_takes_no_commit_before_the_bucket_has_what_it_begins_with() {
-    let store = Server::start();
-    let cluster = up_on(&store, "abandon-unwritable", Duration::from_secs(1));
+/// Table t has the rows 1 and 2. Only the pageserver has the second, and `abandon` waits until the store accepts it.
+fn abandoning_without_uploads(store: &Server, name: &str) -> Cluster {
+    let cluster = up_on(store, name, Duration::from_secs(1));
     cluster.sql("create table t as select 1 i");
     wait_uploaded(&cluster);
     store.inject(Fault::Busy.rule().on(Verb::Put));
@@ -251,7 +261,43 @@ fn a_new_timeline_takes_no_commit_before_the_bucket_has_what_it_begins_with() {
     cluster.must(&["safekeeper", "abandon", "1", "2", "--yes", "--no-wait"]);
     wait_until("status says why it waits", MINUTE, || cluster.must(&["status"]).contains("once the bucket has its last commits"));
     assert_eq!(cluster.branch("main").id, timeline);
+    cluster
+}
 
+#[test]
+fn a_pageserver_that_loses_its_disk_during_abandon_gives_up_no_commit_unasked() {
+    for gets_disk_back in [false, true] {
+        let store = Server::start();
+        let cluster = abandoning_without_uploads(&store, &format!("abandon-disk-{gets_disk_back}"));
+        let (pageserver, aside) = (cluster.nth("pageserver", 0), cluster.dir.join("aside"));
+        cluster.kill(&pageserver);
+        fs::rename(&pageserver.data_dir, &aside).unwrap();
+        store.heal();
+        cluster.ironpage(&["up", "--detach", "--no-restart"]);
+        wait_until("status says what may be lost", MINUTE, || cluster.must(&["status"]).contains("may lack commits that"));
+        assert_says(&cluster.must_fail(1, &["safekeeper", "abandon", "1", "2"]), "is not recovered");
+
+        if gets_disk_back {
+            cluster.kill(&cluster.nth("pageserver", 0));
+            fs::remove_dir_all(&pageserver.data_dir).unwrap();
+            fs::rename(&aside, &pageserver.data_dir).unwrap();
+            cluster.ironpage(&["up", "--detach", "--no-restart"]);
+        } else {
+            cluster.must(&["tenant", "recover", "main", "--accept-loss"]);
+        }
+        cluster.must(&["safekeeper", "abandon", "1", "2"]);
+        cluster.start();
+        assert_eq!(cluster.sql("select sum(i) from t"), if gets_disk_back { "3" } else { "1" });
+        cluster.sql("create table afterwards()");
+        wait_uploaded(&cluster);
+    }
+}
+
+#[test]
+fn a_new_timeline_takes_no_commit_before_the_bucket_has_what_it_begins_with() {
+    let store = Server::start();
+    let cluster = abandoning_without_uploads(&store, "abandon-unwritable");
+    let timeline = cluster.branch("main").id;
     store.heal();
     wait_until("it goes on", 2 * MINUTE, || cluster.branch("main").id != timeline);
     cluster.must(&["safekeeper", "abandon", "1", "2"]);
