@@ -119,10 +119,13 @@ clients() {
     [ -n "$chosen" ] || all_versions
     build ci
     for major in "${!pg_configs[@]}"; do
-        [ -n "$chosen" ] && [ "$major" != "$main_major" ] || main_major=$major run_tests ci all --ignored control::clients::
+        [ -n "$chosen" ] && [ "$major" != "$main_major" ] || main_major=$major run_tests ci all --ignored control::clients:: ||
+            failed+=("the clients on Postgres $major")
     done
-    run_tests ci all --ignored control::cli::checkout::
-    tests/schemathesis.sh cargo test --locked --profile ci --workspace --test system --
+    run_tests ci all --ignored control::cli::checkout:: || failed+=("the readers of .env")
+    # With other features, cargo would build the daemons again.
+    tests/schemathesis.sh cargo test --locked --profile ci --workspace --test system "${faults[@]}" -- || failed+=(schemathesis)
+    [ ${#failed[@]} = 0 ] || die "failed: ${failed[*]}"
 }
 
 screenshot() {
