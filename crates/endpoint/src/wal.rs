@@ -5,7 +5,8 @@ use crate::paths::DataDir;
 use crate::{log, sys};
 use ironpage_layout::lsn::{WAL_PAGE_SIZE, WAL_SEGMENT_SIZE, segment_file_name};
 use ironpage_layout::postgres::wal::checkpoint::CheckpointWal;
-use ironpage_layout::postgres::wal::page_header::PageHeader;
+use ironpage_layout::postgres::wal::page_header::{FIRST_IS_CONTRECORD, PageHeader};
+use ironpage_layout::postgres::wal::{Next, Verify, WalError, WalStream};
 use ironpage_layout::{Lsn, Term};
 use ironpage_storage_client::wal::{Run, Upto, read_in_pieces};
 use ironpage_storage_client::{Identity, Peer};
@@ -59,6 +60,28 @@ impl FirstSegment {
         Err(Error::Endpoint(format!("no safekeeper gives the WAL from {from} to {until}: {}", reasons.join("; "))))
     }
 
+    /// Checks the records that [`FirstSegment::fill`] has copied, and takes another safekeeper's if one is damaged. Only logical
+    /// decoding reads them, so a start goes on if no copy is intact. The branch's own WAL begins at `branch_start`.
+    pub fn replace_if_damaged(&mut self, peers: &[Peer], identity: Identity, term: Term, branch_start: Lsn) -> Result<()> {
+        if self.damage(branch_start)?.is_none() {
+            return Ok(());
+        }
+        self.has_leftovers = true;
+        for peer in peers {
+            if self.fill(std::slice::from_ref(peer), identity, term).is_ok() {
+                let Some(why) = self.damage(branch_start)? else { return Ok(()) };
+                log::write(log::Level::Warn, &format!("{} has damaged WAL ({why}): run `ironpage scrub`", peer.name));
+            }
+        }
+        self.fill(peers, identity, term)
+    }
+
+    fn damage(&self, branch_start: Lsn) -> Result<Option<String>> {
+        let mut wal = vec![0; self.start.segment_offset() as usize];
+        File::open(&self.path).and_then(|file| file.read_exact_at(&mut wal, 0)).at("read", &self.path)?;
+        Ok(check_records(self.start.segment_start(), &wal, branch_start).err())
+    }
+
     fn take(&mut self, at: Lsn, wal: &[u8]) -> Result<()> {
         let offset = at.segment_offset();
         self.first_page.extend_from_slice(&wal[..wal.len().min(WAL_PAGE_SIZE.saturating_sub(offset) as usize)]);
@@ -86,6 +109,32 @@ impl FirstSegment {
         }
         Ok(())
     }
+}
+
+/// Checks the records that begin in `wal`, which is the first part of `segment`, and ends with a record.
+fn check_records(segment: Lsn, wal: &[u8], branch_start: Lsn) -> std::result::Result<(), String> {
+    let first = if branch_start >= segment { Ok(Some(branch_start)) } else { first_record(segment, wal) };
+    let Some(first) = first.map_err(|error| error.to_string())? else { return Ok(()) };
+    let mut stream = WalStream::new(first, Verify::Crc);
+    let rest = wal.get(stream.position().since(segment) as usize..).unwrap_or_default();
+    stream.feed(stream.position(), rest).map_err(|error| error.to_string())?;
+    while let Next::Record(_) = stream.next_record().map_err(|error| error.to_string())? {}
+    let end = stream.record_end();
+    if end >= (segment + wal.len() as u64).to_record_end() { Ok(()) } else { Err(format!("no whole record follows {end}")) }
+}
+
+/// Skips the rest of a record that has begun in an earlier segment.
+fn first_record(segment: Lsn, wal: &[u8]) -> std::result::Result<Option<Lsn>, WalError> {
+    for (offset, page) in (0..).step_by(PAGE_BYTES).zip(wal.chunks(PAGE_BYTES)) {
+        let at = segment + offset;
+        let header = PageHeader::read(at, page, None).map_err(|error| WalError::PageHeader { at, error })?;
+        let rest = if header.has(FIRST_IS_CONTRECORD) { header.remaining_length.get() } else { 0 };
+        let end = (at + at.header_size_here() + u64::from(rest)).align_up();
+        if end <= at + WAL_PAGE_SIZE {
+            return Ok(Some(end));
+        }
+    }
+    Ok(None)
 }
 
 /// Segments get their full size and reserved space at once.

@@ -216,12 +216,13 @@ impl Supervisor {
         basebackup::create_tree(data_dir, self.programs.major)?;
         let fetch = || basebackup::fetch(&self.endpoint.present_pageserver(), identity, won.term, lsn, data_dir);
         let mut segment = FirstSegment::create(data_dir, lsn, Vec::new())?;
-        let mut read = |members: &Contacts| {
+        let peers_of = |members: &Contacts| {
             // A safekeeper that took no part in the election may be silent.
             let mut peers = members.peers();
             peers.sort_by_key(|peer| !won.holders.contains(&peer.address));
-            segment.fill(&peers, identity, won.term)
+            peers
         };
+        let mut read = |members: &Contacts| segment.fill(&peers_of(members), identity, won.term);
         let (received, filled) = beside(|| library::install_beside(&self.endpoint, &self.programs, fetch), || read(members));
         let received = received?;
         // The pageserver has just confirmed that it owns the tenant. It may have been out of date when the round began.
@@ -229,6 +230,9 @@ impl Supervisor {
             return Ok(None);
         }
         filled.or_else(|error| if self.refresh(place, members) { read(members) } else { Err(error) })?;
+        if !received.slots.is_empty() {
+            segment.replace_if_damaged(&peers_of(members), identity, won.term, place.branch.start_lsn)?;
+        }
         control::write(data_dir, &received, lsn, system_id, segment)?;
         let (owner, mut known) = (Owner { timeline: place.branch.id, copy: self.endpoint.copy }, received.files.clone());
         let slots = slots::restore(data_dir, &received.slots, owner, &mut known)?;

@@ -6,6 +6,8 @@ use crate::collection::files_in;
 use ironpage_tests::s3::Server;
 use ironpage_tests::{Cluster, wait_until};
 use serde_json::Value;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -169,6 +171,38 @@ fn a_slot_reads_old_wal_from_another_copy_if_one_is_damaged() {
         std::fs::write(file, bytes).unwrap();
     }
     assert_eq!(inserted(&cluster), "1 2 3");
+}
+
+/// A start copies the last segment from one safekeeper.
+#[test]
+fn a_slot_reads_the_last_segment_from_another_copy_if_one_is_damaged() {
+    let cluster = up("slot-damage-last");
+    for (id, damaged) in [(1, [0, 1]), (2, [1, 2])] {
+        // In the second round, the segment begins with the rest of this record.
+        cluster.sql(&format!("select pg_logical_emit_message(false, 'test', repeat('x', ({id} - 1) * 17000000))"));
+        let place = format!("insert into t values ({id}) returning pg_walfile_name_offset(pg_current_wal_insert_lsn() - 8)");
+        let place = cluster.sql(&place);
+        let (segment, offset) = place.trim_matches(['(', ')']).split_once(',').unwrap();
+        cluster.must(&["endpoint", "stop", "main"]);
+        cluster.wait_safekeepers_level(MINUTE);
+        for number in damaged {
+            let files = files_in(&cluster.nth("safekeeper", number).data_dir);
+            let file = File::options().write(true).open(files.iter().find(|file| file.ends_with(segment)).unwrap()).unwrap();
+            file.write_all_at(b"bad", offset.parse().unwrap()).unwrap();
+        }
+        cluster.must(&["endpoint", "start", "main"]);
+        let peeked = "select count(*) from pg_logical_slot_peek_changes('s', null, null) where data like '%INSERT%'";
+        assert_eq!(cluster.sql(peeked), id.to_string());
+        cluster.must(&["scrub"]);
+    }
+
+    // On a new branch, the segment begins with zeros, which are no damage.
+    cluster.must(&["branch", "create", "dev"]);
+    cluster.must(&["endpoint", "start", "dev"]);
+    cluster.sql_on("dev", "select pg_create_logical_replication_slot('d', 'test_decoding')");
+    ["stop", "start"].iter().for_each(|verb| _ = cluster.must(&["endpoint", verb, "dev"]));
+    let log = std::fs::read_to_string(cluster.process("postgres", "dev").log).unwrap();
+    assert!(!log.contains("damaged"), "{log}");
 }
 
 /// The first segment of a branch begins with WAL that only its parent has.
