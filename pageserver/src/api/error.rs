@@ -16,6 +16,9 @@ pub enum ApiError {
     Page(#[from] ReconstructError),
     #[error("{0}")]
     BadRequest(String),
+    /// A replica that gets this answer stops.
+    #[error(transparent)]
+    ReplicaRefused(BranchError),
     #[error("{0} is too large to be read without Postgres: start an endpoint, drop what is unused, and run VACUUM FULL {0}")]
     CatalogTooLarge(&'static str),
     #[error("cannot read the meter's log: {0}")]
@@ -79,7 +82,7 @@ impl ApiError {
             ApiError::Page(error) if error.may_pass() => status_and_code(Refusal::Unavailable),
             ApiError::Page(_) | ApiError::Meter(_) => status_and_code(Refusal::Internal),
             ApiError::BadRequest(_) => (400, ApiCode::BadRequest),
-            ApiError::CatalogTooLarge(_) => status_and_code(Refusal::Conflict),
+            ApiError::CatalogTooLarge(_) | ApiError::ReplicaRefused(_) => status_and_code(Refusal::Conflict),
             ApiError::Silent { .. } | ApiError::OwnerSilent { .. } => status_and_code(Refusal::Unavailable),
             ApiError::Peer { status, code, .. } => (*status, *code),
             ApiError::NoMap => status_and_code(Refusal::Conflict),

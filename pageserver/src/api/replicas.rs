@@ -3,7 +3,6 @@
 use super::error::ApiError;
 use super::{Call, input};
 use crate::branches::BranchError;
-use crate::timeline::TimelineError;
 use ironpage_daemon::http::Response;
 
 /// As for the names of endpoints.
@@ -17,10 +16,7 @@ impl Call<'_> {
             return Err(ApiError::BadRequest(format!("a replica's name has 1 to {NAME_LENGTH_MAX} visible ASCII characters")));
         }
         let branch = self.service.branches().branch(self.name(0), self.name(1))?;
-        // The safekeepers keep a primary from starting on a state that the branch has left. A replica needs no election.
-        if let Some(why) = self.service.branches().mirrors().why_outdated(branch.tenant) {
-            return Err(BranchError::from(TimelineError::Unavailable { timeline: branch.timeline, why }).into());
-        }
+        self.service.branches().refuse_if_outdated(branch.tenant).map_err(ApiError::ReplicaRefused)?;
         self.service.branches().timeline(&branch)?.renew_replica(name, report).await.map_err(BranchError::from)?;
         Ok(Response::json(200, &self.shown(&branch)))
     }

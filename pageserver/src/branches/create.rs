@@ -158,6 +158,7 @@ impl Branches {
         from: &Rc<BranchRecord>,
         at: At,
     ) -> Result<(Rc<BranchRecord>, BranchPoint), BranchError> {
+        self.refuse_if_outdated(from.tenant)?;
         let timelines = &self.shared.timelines;
         let holder = match at {
             At::Time(time) => self.holder(from, time).await?,

@@ -26,6 +26,7 @@ impl Branches {
     /// if the LSN belongs to a former timeline of the branch and not to the history of the present one.
     pub async fn lsn_at(&self, tenant: &str, branch: &str, unix_us: i64) -> Result<AtTime, BranchError> {
         let record = self.branch(tenant, branch)?;
+        self.refuse_if_outdated(record.tenant)?;
         let timeline = self.timeline(&record)?;
         let time = to_postgres_us(unix_us)?;
         let holder = self.holder(&record, time).await?;
@@ -47,6 +48,7 @@ impl Branches {
     /// When the last commit at or before `lsn` was, in microseconds since 1970 UTC.
     pub async fn time_at(&self, tenant: &str, branch: &str, lsn: Lsn) -> Result<i64, BranchError> {
         let record = self.branch(tenant, branch)?;
+        self.refuse_if_outdated(record.tenant)?;
         let timeline = self.timeline(&record)?;
         if lsn > timeline.store().last_record_lsn() {
             self.shared.timelines.acknowledged_head(&timeline, self.keepers(&record)).await?;
@@ -58,6 +60,7 @@ impl Branches {
     /// Keeps a branch readable at an LSN, or else after all acknowledged commits. Returns the timeline to read, and the LSN.
     pub async fn pin(&self, tenant: &str, branch: &str, at: Option<Lsn>) -> Result<(Rc<Timeline>, Lsn, Pin), BranchError> {
         let record = self.branch(tenant, branch)?;
+        self.refuse_if_outdated(record.tenant)?;
         let timeline = self.timeline(&record)?;
         if at.is_none_or(|lsn| lsn > timeline.store().last_record_lsn()) {
             self.shared.timelines.acknowledged_head(&timeline, self.keepers(&record)).await?;

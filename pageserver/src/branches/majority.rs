@@ -13,11 +13,20 @@ impl Branches {
     /// before was not out of date. Called before a change, it keeps a pageserver from making one that it could not acknowledge.
     pub async fn confirm_owner(&self, tenant: TenantId) -> Result<(), BranchError> {
         let (_visit, _) = (self.visit(tenant)?, self.own_placement(tenant)?);
-        let name = self.state().tenant(tenant).map_or_else(|| tenant.to_string(), |tenant| tenant.name.clone());
         if planted("change-acknowledged-from-one-disk") {
             return Ok(());
         }
-        self.mirrors().confirm(self, tenant).await.map_err(|why| BranchError::Unconfirmed { name, why })
+        self.mirrors().confirm(self, tenant).await.map_err(|why| self.unconfirmed(tenant, why))
+    }
+
+    /// Reads need no majority. But on a directory that is known to be outdated, they may show a state that their branch has left.
+    pub fn refuse_if_outdated(&self, tenant: TenantId) -> Result<(), BranchError> {
+        self.mirrors().why_outdated(tenant).map_or(Ok(()), |why| Err(self.unconfirmed(tenant, why)))
+    }
+
+    fn unconfirmed(&self, tenant: TenantId, why: String) -> BranchError {
+        let name = self.state().tenant(tenant).map_or_else(|| tenant.to_string(), |tenant| tenant.name.clone());
+        BranchError::Unconfirmed { name, why }
     }
 
     /// Waits until a majority has the tenant's present records.

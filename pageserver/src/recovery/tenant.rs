@@ -114,7 +114,7 @@ impl Attempt<'_> {
                 }
                 None => (tenant.to_string(), without_metadata(&contents)),
             };
-        losses.extend(self.interrupted_abandon(&recovered.records));
+        losses.extend(self.interrupted_abandon(&recovered.records, loss));
         let report = &mut recovered.report;
         if !losses.is_empty() && loss == Loss::Refused && !planted("loss-accepted-silently") {
             remove_files(&self.config.dir, tenant).await?;
@@ -132,7 +132,7 @@ impl Attempt<'_> {
     }
 
     /// `safekeeper abandon` counts the pageserver's commits as kept. Until a branch has moved, no other copy of them may exist.
-    fn interrupted_abandon(&self, records: &[Record]) -> Option<String> {
+    fn interrupted_abandon(&self, records: &[Record], loss: Loss) -> Option<String> {
         let abandoned = self.pool.roster()?.abandoned;
         let mut names = records.iter().filter_map(|record| match record {
             Record::Branch(branch) if lacks_majority(branch, &abandoned) => Some(&branch.name),
@@ -140,9 +140,10 @@ impl Attempt<'_> {
         });
         let first = names.next()?;
         let more = Some(names.count()).filter(|count| *count > 0).map(|count| format!(" and {count} more")).unwrap_or_default();
+        let advice = if loss == Loss::Refused { " (if you have that, stop the pageserver and put it back instead)" } else { "" };
         Some(format!(
             "branch '{first}'{more} may lack commits that `safekeeper abandon` reported as kept, and that only the pageserver's \
-             former directory had"
+             former directory had{advice}"
         ))
     }
 

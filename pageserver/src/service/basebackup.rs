@@ -50,6 +50,7 @@ pub async fn send(
     if is_latest {
         let (tenant, id) = (timeline.tenant().to_string(), timeline.id().to_string());
         let _ = timeout(ACKNOWLEDGED_WAIT, Box::pin(branches.point(&tenant, &id, At::Head))).await;
+        branches.refuse_if_outdated(timeline.tenant()).map_err(|error| Refused::Request(error.into()))?;
         lsn = lsn.max(timeline.record().readable_lsn);
     } else {
         accept_term(timeline, term).await.map_err(Refused::Request)?;

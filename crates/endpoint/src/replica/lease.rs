@@ -10,9 +10,8 @@ use crate::log::{self, Level};
 use crate::place::Place;
 use crate::specification::{Source, Specification};
 use ironpage_layout::Lsn;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Renews the lease until this is dropped, and then gives it up.
 pub struct Lease {
-    is_lost: Arc<AtomicBool>,
+    why_lost: Arc<OnceLock<&'static str>>,
     renewing: Option<(Sender<()>, JoinHandle<()>)>,
 }
 
@@ -49,14 +48,19 @@ impl Lease {
             watch: Watch::new(place.identity(), progress),
         };
         let head = holder.renew()?;
-        let (is_lost, (running, stopped)) = (Arc::new(AtomicBool::new(false)), channel());
-        let told = is_lost.clone();
+        let (why_lost, (running, stopped)) = (Arc::new(OnceLock::new()), channel());
+        let told = why_lost.clone();
         let thread = std::thread::spawn(move || {
             let mut has_failed = false;
             while stopped.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
                 let renewed = holder.renew();
                 match &renewed {
-                    Err(Error::Api { code: ApiCode::OutOfRange, .. }) => told.store(true, Ordering::Relaxed),
+                    Err(Error::Api { code: ApiCode::OutOfRange, .. }) => {
+                        _ = told.set("it is so far behind that the pageserver no longer has its pages");
+                    }
+                    Err(Error::Api { code: ApiCode::Conflict, .. }) => {
+                        _ = told.set("the pageserver says that it may show a state that its branch has left");
+                    }
                     Err(error) if !has_failed => log::write(Level::Warn, &format!("cannot report to the pageserver: {error}")),
                     _ => {}
                 }
@@ -68,12 +72,12 @@ impl Lease {
                 let _ = holder.specification.api_with_patience(PATIENCE).end_replica(tenant, branch, &holder.specification.name);
             }
         });
-        Ok((Lease { is_lost, renewing: Some((running, thread)) }, head))
+        Ok((Lease { why_lost, renewing: Some((running, thread)) }, head))
     }
 
-    /// Whether the pageserver has collected the history that the replica reads.
-    pub fn is_lost(&self) -> bool {
-        self.is_lost.load(Ordering::Relaxed)
+    /// Why the pageserver has refused to renew it for good.
+    pub fn why_lost(&self) -> Option<&'static str> {
+        self.why_lost.get().copied()
     }
 }
 

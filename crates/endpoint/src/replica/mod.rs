@@ -42,11 +42,10 @@ impl Feed {
     /// Why there is no point in going on with this Postgres.
     pub fn stop_reason(&self) -> Option<&'static str> {
         let reasons = [
-            (self.lease.is_lost(), "it is so far behind that the pageserver no longer has its pages"),
             (self.progress.is_stuck(), "it cannot store or read the next WAL, and a new start begins after that"),
             (self.progress.is_stale_unseen(), "it may be over a minute behind, and cannot report that to the pageserver"),
         ];
-        reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+        self.lease.why_lost().or(reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason)))
     }
 }
 

@@ -109,21 +109,27 @@ fn with_thousands_of_open_subtransactions_a_start_waits_for_their_end() {
 }
 
 #[test]
-fn no_replica_starts_on_the_state_of_an_outdated_directory_of_the_pageserver() {
+fn nothing_reads_the_state_of_an_outdated_directory_of_the_pageserver() {
     let cluster = Cluster::up("replica-outdated");
     cluster.sql("create table t as select 1 i");
     cluster.must(&["branch", "create", "kid"]);
-    let (dir, copy) = (cluster.nth("pageserver", 0).data_dir, cluster.dir.join("copy"));
+    let (pageserver, copy) = (cluster.nth("pageserver", 0), cluster.dir.join("copy"));
     cluster.must(&["down"]);
-    must(Command::new("cp").arg("-a").arg(&dir).arg(&copy));
+    must(Command::new("cp").arg("-a").arg(&pageserver.data_dir).arg(&copy));
     cluster.start();
     cluster.sql("insert into t values (2)");
     cluster.must(&["branch", "reset", "kid"]);
-    cluster.must(&["down"]);
-    fs::remove_dir_all(&dir).unwrap();
-    fs::rename(&copy, &dir).unwrap();
+    start(&cluster);
+    cluster.kill(&cluster.nth("pageserver", 0));
+    fs::remove_dir_all(&pageserver.data_dir).unwrap();
+    fs::rename(&copy, &pageserver.data_dir).unwrap();
     cluster.ironpage(&["up", "--detach", "--no-restart"]);
     let cause = "the pageserver's directory is older than";
-    wait_until("the pageserver has noticed", MINUTE, || cluster.must(&["status"]).contains(cause));
-    assert_says(&cluster.must_fail(1, &["endpoint", "start", "r", "--replica", "--branch", "kid"]), cause);
+    wait_until("the replica has stopped, and cannot start again", MINUTE, || log(&cluster).contains(cause));
+    assert!(cluster.try_sql_on("r", "postgres", "select 1").is_err());
+    let exported = cluster.dir.join("exported");
+    for command in [&["export", "kid", exported.to_str().unwrap()][..], &["lsn", "kid", "now"]] {
+        assert_says(&cluster.must_fail(1, command), cause);
+    }
+    assert_says(&cluster.must_fail(1, &["endpoint", "start", "past", "--branch", "kid", "--at", "now"]), cause);
 }
