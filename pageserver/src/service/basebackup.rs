@@ -49,8 +49,13 @@ pub async fn send(
     let term = if is_latest { Term(0) } else { term };
     if is_latest {
         let (tenant, id) = (timeline.tenant().to_string(), timeline.id().to_string());
-        let _ = timeout(ACKNOWLEDGED_WAIT, Box::pin(branches.point(&tenant, &id, At::Head))).await;
+        let point = timeout(ACKNOWLEDGED_WAIT, Box::pin(branches.point(&tenant, &id, At::Head))).await;
         branches.refuse_if_outdated(timeline.tenant()).map_err(|error| Refused::Request(error.into()))?;
+        // After a crash, the timeline is back at its last flush, which may be minutes old.
+        if !matches!(point, Ok(Ok(_))) && !timeline.heard().commit_lsn.is_valid() {
+            let why = "no safekeeper has told the pageserver how far the branch is, so a replica could lack old commits".into();
+            return Err(Refused::Request(TimelineError::Unavailable { timeline: timeline.id(), why }.into()));
+        }
         lsn = lsn.max(timeline.record().readable_lsn);
     } else {
         accept_term(timeline, term).await.map_err(Refused::Request)?;

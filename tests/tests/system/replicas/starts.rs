@@ -2,9 +2,10 @@
 
 use super::{MINUTE, catch_up, log, same, start, start_with, wait_for};
 use crate::bucket::assert_says;
+use crate::collection::Load;
 use crate::logical::destroy_endpoint;
 use ironpage_tests::stock::must;
-use ironpage_tests::{Cluster, Outcome, wait_until};
+use ironpage_tests::{Cluster, Outcome, signal, wait_until};
 use std::fs;
 use std::process::Command;
 
@@ -132,4 +133,23 @@ fn nothing_reads_the_state_of_an_outdated_directory_of_the_pageserver() {
         assert_says(&cluster.must_fail(1, command), cause);
     }
     assert_says(&cluster.must_fail(1, &["endpoint", "start", "past", "--branch", "kid", "--at", "now"]), cause);
+}
+
+#[test]
+fn no_replica_starts_at_the_last_flush_of_a_pageserver_that_has_crashed() {
+    let cluster = Cluster::up("replica-flushed");
+    cluster.sql("create table t as select 1 i");
+    let frozen = [0, 1, 2].map(|number| cluster.nth("safekeeper", number).pid.unwrap());
+    let pageserver = cluster.nth("pageserver", 0);
+    let mut command = cluster.command_of(&pageserver);
+    frozen.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
+    cluster.kill(&pageserver);
+    let _pageserver = Load(command.spawn().unwrap());
+    wait_until("the pageserver answers", MINUTE, || cluster.ironpage(&["branch", "list"]).status.success());
+    let log = cluster.dir.join("logs/postgres-r.log");
+    let mut starting = cluster.command(&["endpoint", "start", "r", "--replica"]).spawn().unwrap();
+    wait_until("the start waits", MINUTE, || fs::read_to_string(&log).is_ok_and(|log| log.contains("could lack old commits")));
+    frozen.iter().for_each(|pid| signal(*pid, libc::SIGCONT));
+    assert!(starting.wait().unwrap().success());
+    wait_for(&cluster, "table t", "1");
 }
