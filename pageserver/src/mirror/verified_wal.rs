@@ -63,13 +63,17 @@ pub async fn damage_of(
     let (origin, head) = (Origin::of(timeline), timeline.committed_lsn());
     let piece = WalPiece { end: piece.end.min(head), ..piece };
     let examine = async move || {
-        let origin = Rc::new(origin);
-        match check(&origin, piece, &bytes[..piece.length() as usize], || WalSource::of(origin.clone(), &safekeepers, head)).await
-        {
-            Ok(()) | Err(Refusal::Unread(TimelineError::WalGone { .. })) => Ok(None),
-            Err(Refusal::Unread(error)) => Err(error),
-            Err(Refusal::Damaged(why)) => Ok(Some(why)),
+        let (origin, mut damage) = (Rc::new(origin), None);
+        // The first and the last record reach into other segments, and the damage may be in one copy of those.
+        for place in 0..=safekeepers.len() {
+            let source = || WalSource::of(origin.clone(), &safekeepers, head).beginning_with(place);
+            match check(&origin, piece, &bytes[..piece.length() as usize], source).await {
+                Ok(()) | Err(Refusal::Unread(TimelineError::WalGone { .. })) => return Ok(None),
+                Err(Refusal::Unread(error)) => return Err(error),
+                Err(Refusal::Damaged(why)) => damage = Some(why),
+            }
         }
+        Ok(damage)
     };
     cores::on_helper(examine).await
 }

@@ -188,3 +188,24 @@ fn ingest_gets_past_wal_that_is_damaged_on_every_safekeeper() {
     wait_logged(&pageserver, &["it has found an intact copy of the WAL"]);
     assert_rows();
 }
+
+#[test]
+fn an_intact_object_is_not_blamed_for_damage_in_the_next_segment_of_the_safekeepers() {
+    let store = Server::start();
+    let cluster = up_on(&store, "scrub-neighbour", Duration::ZERO);
+    cluster.sql("select pg_logical_emit_message(true, 'test', repeat('longer than a segment', 800000))");
+    let closed = switch_wal(&cluster);
+    cluster.must(&["endpoint", "stop", "main"]);
+    wait_confirmed(&cluster);
+    cluster.wait_safekeepers_level(MINUTE);
+    let segment = |number| files_in(&cluster.nth("safekeeper", number).data_dir).into_iter().find(|file| file.ends_with(&closed));
+    (0..3).for_each(|number| invert(&segment(number).unwrap(), 4096));
+    // Only the pageserver checks, so the safekeepers stay damaged.
+    cluster.http("POST", "/v1/scrub", "");
+    let of_bucket = || {
+        let all: serde_json::Value = serde_json::from_str(&cluster.http("GET", "/v1/scrub", "").body).unwrap();
+        items(&all["scrubs"]).iter().find(|scrub| scrub["area"] == "bucket").unwrap().clone()
+    };
+    wait_until("the pass ends", MINUTE, || of_bucket()["last"]["is_ordered"] == true);
+    assert_eq!(of_bucket()["findings"], serde_json::json!([]));
+}
