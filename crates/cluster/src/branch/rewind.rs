@@ -48,6 +48,7 @@ pub fn reset(cluster: &mut Cluster, tenant: &str, name_or_id: &str, reach: Reach
     doomed.iter().try_for_each(|child| refuse_if_running(cluster, child))?;
     let reset = while_stopped(cluster, &old, || Ok(api.reset_branch(tenant, &old.id.to_string(), reach)?));
     let (branch, restarted) = (reset.0?, reset.1);
+    warn_of_slots(&old);
     cluster.forget_endpoints(|endpoint| doomed.iter().any(|child| endpoint.is_on(child)))?;
     restarted.inspect_err(|_| progress::line(&format!("{} is reset, {NOT_RESTARTED}", branch_in_words(tenant, name))))?;
     Ok(Reset { name: name.clone(), parent: parent.clone(), branch })
@@ -62,11 +63,18 @@ pub fn restore(cluster: &mut Cluster, tenant: &str, name_or_id: &str, at: At) ->
     endpoint::release_leases_of_dead(cluster, tenant, old.id)?;
     let (restored, restarted) = while_stopped(cluster, &old, || Ok(api.restore_branch(tenant, &old.id.to_string(), at)?));
     let restored = restored?;
+    warn_of_slots(&old);
     restarted.inspect_err(|_| {
         let (branch, backup) = (branch_in_words(tenant, &old.name), &restored.backup.name);
         progress::line(&format!("{branch} is restored, with the backup '{backup}', {NOT_RESTARTED}"));
     })?;
     Ok((old, restored))
+}
+
+fn warn_of_slots(old: &Branch) {
+    for slot in &old.slots {
+        progress::line(&format!("warning: replication slot {} is gone: copy the data to its subscriber again", slot.name));
+    }
 }
 
 /// Does `work` while no endpoint writes to the branch or follows it. Then restarts the endpoints that ran, whether the work succeeded or not.

@@ -1,7 +1,7 @@
 //! Slots belong to their branch, and the storage keeps their WAL.
 
 use super::{MINUTE, Receiver, crash, inserted, prepare, slots_on, up};
-use crate::bucket::{assert_says, items, up_on};
+use crate::bucket::{assert_says, exits, items, up_on};
 use crate::collection::files_in;
 use ironpage_tests::s3::Server;
 use ironpage_tests::{Cluster, wait_until};
@@ -104,7 +104,8 @@ fn new_reset_restored_and_exported_branches_have_no_slots() {
     // The branch removes the inherited file at this stop, and must keep its own.
     ["stop", "start"].iter().for_each(|verb| _ = cluster.must(&["endpoint", verb, "dev"]));
     assert_eq!(cluster.sql_on("dev", "select plugin from pg_replication_slots where slot_name = 's'"), "pgoutput");
-    cluster.must(&["branch", "reset", "dev"]);
+    let warns = |arguments: &[&str]| assert_says(&exits(0, cluster.command(arguments))[1], "replication slot s is gone");
+    warns(&["branch", "reset", "dev"]);
     assert_eq!(slots_on(&cluster, "dev"), "");
 
     cluster.must(&["endpoint", "start", "past", "--branch", "main", "--at", &point]);
@@ -115,7 +116,7 @@ fn new_reset_restored_and_exported_branches_have_no_slots() {
     std::fs::remove_dir_all(export.parent().unwrap()).unwrap();
 
     assert_eq!(inserted(&cluster), "1");
-    cluster.must(&["branch", "restore", "main", "--at", &point]);
+    warns(&["branch", "restore", "main", "--at", &point]);
     assert_eq!(slots_on(&cluster, "main"), "");
 }
 
