@@ -29,11 +29,9 @@ const ITEMS_PER_WRITE: usize = 1024;
 const LOAD_MAX: Duration = Duration::from_secs(60);
 /// A request waits no longer than this for its LSN.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// A replica starts without the newest commits if the safekeepers need longer to tell them.
-const ACKNOWLEDGED_WAIT: Duration = Duration::from_secs(1);
 
 /// Sends the state at exactly the requested LSN. This must be the newest one, because the counters in pg_control are only known
-/// for that. With [`LATEST`], any newer state will do.
+/// for that. With [`LATEST`], any newer state will do that has all acknowledged commits.
 ///
 /// A primary's backup is complete only after the safekeepers have confirmed that this pageserver still has the tenant. Otherwise the
 /// branch's name may belong to another timeline by now, and the primary's commits would go to one that was replaced.
@@ -49,13 +47,9 @@ pub async fn send(
     let term = if is_latest { Term(0) } else { term };
     if is_latest {
         let (tenant, id) = (timeline.tenant().to_string(), timeline.id().to_string());
-        let point = timeout(ACKNOWLEDGED_WAIT, Box::pin(branches.point(&tenant, &id, At::Head))).await;
-        branches.refuse_if_outdated(timeline.tenant()).map_err(|error| Refused::Request(error.into()))?;
-        // After a crash, the timeline is back at its last flush, which may be minutes old.
-        if !matches!(point, Ok(Ok(_))) && !timeline.heard().commit_lsn.is_valid() {
-            let why = "no safekeeper has told the pageserver how far the branch is, so a replica could lack old commits".into();
-            return Err(Refused::Request(TimelineError::Unavailable { timeline: timeline.id(), why }.into()));
-        }
+        // Only a majority of the safekeepers knows every acknowledged commit. The timeline itself may be minutes behind, as after a crash.
+        let point = Box::pin(branches.point(&tenant, &id, At::Head)).await;
+        point.and(branches.refuse_if_outdated(timeline.tenant())).map_err(|error| Refused::Request(error.into()))?;
         lsn = lsn.max(timeline.record().readable_lsn);
     } else {
         accept_term(timeline, term).await.map_err(Refused::Request)?;

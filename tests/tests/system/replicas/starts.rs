@@ -136,20 +136,25 @@ fn nothing_reads_the_state_of_an_outdated_directory_of_the_pageserver() {
 }
 
 #[test]
-fn no_replica_starts_at_the_last_flush_of_a_pageserver_that_has_crashed() {
+fn no_replica_starts_at_the_last_flush_of_a_crashed_pageserver_that_hears_only_an_outdated_safekeeper() {
     let cluster = Cluster::up("replica-flushed");
-    cluster.sql("create table t as select 1 i");
-    let frozen = [0, 1, 2].map(|number| cluster.nth("safekeeper", number).pid.unwrap());
-    let pageserver = cluster.nth("pageserver", 0);
-    let mut command = cluster.command_of(&pageserver);
+    cluster.sql("create table t(i int)");
+    cluster.wait_safekeepers_level(MINUTE);
+    let crashing = [cluster.nth("safekeeper", 2), cluster.nth("pageserver", 0)];
+    let mut commands = crashing.each_ref().map(|daemon| cluster.command_of(daemon));
+    let frozen = [0, 1].map(|number| cluster.nth("safekeeper", number).pid.unwrap());
+    cluster.kill(&crashing[0]);
+    cluster.sql("insert into t values (1)");
+    destroy_endpoint(&cluster);
     frozen.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
-    cluster.kill(&pageserver);
-    let _pageserver = Load(command.spawn().unwrap());
+    cluster.kill(&crashing[1]);
+    let _daemons = commands.each_mut().map(|command| Load(command.spawn().unwrap()));
     wait_until("the pageserver answers", MINUTE, || cluster.ironpage(&["branch", "list"]).status.success());
     let log = cluster.dir.join("logs/postgres-r.log");
     let mut starting = cluster.command(&["endpoint", "start", "r", "--replica"]).spawn().unwrap();
-    wait_until("the start waits", MINUTE, || fs::read_to_string(&log).is_ok_and(|log| log.contains("could lack old commits")));
+    let waits = || fs::read_to_string(&log).is_ok_and(|log| log.contains("1 of 3 safekeepers say how far they are"));
+    wait_until("the start waits", MINUTE, waits);
     frozen.iter().for_each(|pid| signal(*pid, libc::SIGCONT));
     assert!(starting.wait().unwrap().success());
-    wait_for(&cluster, "table t", "1");
+    assert_eq!(cluster.sql_on("r", "table t"), "1");
 }
