@@ -240,7 +240,7 @@ impl Supervisor {
             log::write(log::Level::Warn, &message);
             self.pause(pause)?;
             rule = Rule::StayFenced;
-            self.say(Phase::Starting, "restarting after a crash");
+            self.say(Phase::Starting, &format!("restarting, because postgres {how}"));
         }
     }
 
