@@ -201,6 +201,9 @@ pub struct BranchRestored {
     pub branch: Branch,
     /// The state before the restore. It has no endpoint, and gets the branch's expiry, if that has one.
     pub backup: Branch,
+    /// For example that a replication slot is gone.
+    #[serde(default)]
+    pub warnings: Vec<String>,
     pub operation: Operation,
 }
 

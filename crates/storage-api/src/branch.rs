@@ -123,6 +123,11 @@ pub struct Slot {
 }
 
 impl Branch {
+    /// For a reset or a restore, which drops the branch's slots.
+    pub fn slot_warnings(&self) -> impl Iterator<Item = String> {
+        self.slots.iter().map(|slot| format!("replication slot {} is gone: copy the data to its subscriber again", slot.name))
+    }
+
     /// The LSN at which it left its ancestor's history.
     pub fn branched_at(&self) -> Option<Lsn> {
         self.ancestor_id.or(self.parent_id).map(|_| self.start_lsn)

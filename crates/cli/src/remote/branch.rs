@@ -212,6 +212,7 @@ fn delete(scope: &Scope<'_>, name: &str, reach: Reach, purge: Option<&str>) -> R
 fn restore(scope: &Scope<'_>, name: &str, at: At, confirm: Option<String>, format: Format) -> Result<()> {
     let (PointInTime { at_lsn, at_time }, path) = (PointInTime::of(Some(at)), scope.branch_path(&scope.branch(name)?, "restore"));
     let restored: BranchRestored = scope.client().post(&path, &Restore { at_lsn, at_time, backup_name: None, confirm })?;
+    warn(&restored.warnings);
     let (branch, backup) = (finished(scope, restored.branch)?, finished(scope, restored.backup)?);
     let more = json!({ "branch": as_json(scope, &branch), "backup": as_json(scope, &backup) });
     output::answer(format, &with_fields(&point_as_json(&branch, Some(at)), more), || {

@@ -38,6 +38,9 @@ pub fn setting(scope: &Scope<'_>, request: &Request<SettingCommand>) -> Result<(
         }
         progress::line(&format!("endpoint {id} is restarted"));
         present = client.get(&path)?;
+        if present.pending_restart == ["wal_level"] {
+            progress::line("note: wal_level stays logical while the branch has replication slots: drop them first");
+        }
     }
     if !present.pending_restart.is_empty() {
         let (names, stop) =

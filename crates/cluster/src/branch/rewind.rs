@@ -72,9 +72,7 @@ pub fn restore(cluster: &mut Cluster, tenant: &str, name_or_id: &str, at: At) ->
 }
 
 fn warn_of_slots(old: &Branch) {
-    for slot in &old.slots {
-        progress::line(&format!("warning: replication slot {} is gone: copy the data to its subscriber again", slot.name));
-    }
+    old.slot_warnings().for_each(|warning| progress::line(&format!("warning: {warning}")));
 }
 
 /// Does `work` while no endpoint writes to the branch or follows it. Then restarts the endpoints that ran, whether the work succeeded or not.

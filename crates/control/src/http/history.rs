@@ -18,13 +18,14 @@ use ironpage_control_api::*;
 #[utoipa::path(post, path = "/v1/projects/{project}/branches/{branch}/reset", tag = "branches", request_body = Option<Reset>,
     responses((status = 200, description = "The branch is reset.", body = BranchChanged)))]
 pub async fn reset_branch(call: Call) -> Changed<BranchChanged> {
-    let (status, operation) = call.change(prepare_reset(&call)).await?;
+    let mut warnings = Vec::new();
+    let (status, operation) = call.change(prepare_reset(&call, &mut warnings)).await?;
     let branch = call.app.db().await?.branch_by_id(operation.branch_id()?).await?;
-    let warnings = imports::warnings(&call.app, &branch).await;
+    warnings.extend(imports::warnings(&call.app, &branch).await);
     Ok((status, Json(BranchChanged { branch: branches::shown(&call.app, branch).await, warnings, operation: operation.shown() })))
 }
 
-async fn prepare_reset(call: &Call) -> Result<(Session, Plan)> {
+async fn prepare_reset(call: &Call, warnings: &mut Vec<String>) -> Result<(Session, Plan)> {
     let Reset { recursive } = call.body()?;
     let stored = found(storage::branches(&call.app, &call.branch().await?.0.id).await)?.unwrap_or_default();
     let (db, project, branch) = call.lock_branch().await?;
@@ -38,8 +39,10 @@ async fn prepare_reset(call: &Call) -> Result<(Session, Plan)> {
     };
     super::masking::check_may_have_all(call, &db, parent_id).await?;
 
+    let present = stored.iter().find(|stored| stored.name == branch.storage_name);
+    warnings.extend(present.iter().flat_map(|stored| stored.slot_warnings()));
+    let present = present.map(|stored| stored.id);
     // A child that was made before the branch's last restore reads the backup, and stays.
-    let present = stored.iter().find(|stored| stored.name == branch.storage_name).map(|stored| stored.id);
     let stays =
         |child: &rows::Branch| stored.iter().any(|stored| stored.name == child.storage_name && stored.ancestor_id != present);
     let mut all = db.branches(&project.id).await?;
@@ -75,19 +78,23 @@ async fn prepare_reset(call: &Call) -> Result<(Session, Plan)> {
 #[utoipa::path(post, path = "/v1/projects/{project}/branches/{branch}/restore", tag = "branches", request_body = Restore,
     responses((status = 200, description = "The branch is restored.", body = BranchRestored)))]
 pub async fn restore_branch(call: Call) -> Changed<BranchRestored> {
-    let (status, operation) = call.change(prepare_restore(&call)).await?;
+    let mut warnings = Vec::new();
+    let (status, operation) = call.change(prepare_restore(&call, &mut warnings)).await?;
     let branch = branches::shown_by_id(&call.app, operation.branch_id()?).await?;
     let backup = branches::shown_by_id(&call.app, operation.creates.first().map_or("", String::as_str)).await?;
-    Ok((status, Json(BranchRestored { branch, backup, operation: operation.shown() })))
+    Ok((status, Json(BranchRestored { branch, backup, warnings, operation: operation.shown() })))
 }
 
-async fn prepare_restore(call: &Call) -> Result<(Session, Plan)> {
+async fn prepare_restore(call: &Call, warnings: &mut Vec<String>) -> Result<(Session, Plan)> {
     let Restore { at_lsn, at_time, backup_name, confirm } = call.body()?;
     let at = values::moment(at_lsn.as_deref(), at_time.as_deref())?.ok_or_else(|| Error::invalid("give at_lsn or at_time"))?;
     let (_, branch) = call.branch().await?;
     branch.check_usable(Code::Conflict)?;
     check_confirmed(&branch, confirm.as_deref())?;
     super::masking::check_point(call, &branch, at).await?;
+    // Without the pageserver, the operation waits or fails, and says why.
+    let stored = storage::branches(&call.app, &branch.project_id).await.unwrap_or_default();
+    warnings.extend(stored.iter().filter(|stored| stored.name == branch.storage_name).flat_map(|stored| stored.slot_warnings()));
     let (db, project, branch) = call.lock_branch().await?;
     check_confirmed(&branch, confirm.as_deref())?;
     let backup_name = backup_name.unwrap_or(backups::free_name(&db.branches(&project.id).await?, &branch.name));

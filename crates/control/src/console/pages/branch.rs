@@ -98,8 +98,8 @@ pub async fn restore(visit: Visit) -> Page {
                 }
                 let done = api.operate(Method::POST, &format!("{path}/restore"), moment).await?;
                 let backup = done["backup"]["name"].as_str().unwrap_or_default();
-                Ok(Done::saying(format!("The branch is restored. Its state from before is in the branch {backup}."))
-                    .at(path.clone()))
+                let said = format!("The branch is restored. Its state from before is in the branch {backup}.");
+                Ok(Done::saying(with_warnings(&said, &done)).at(path.clone()))
             }
             "reset" => {
                 form.confirms(&branch.name)?;

@@ -1,6 +1,8 @@
 //! `ironpage setting` and `ironpage extension`.
 
 use super::*;
+use crate::control::MINUTE;
+use ironpage_tests::wait_until;
 use serde_json::json;
 
 #[test]
@@ -33,4 +35,25 @@ fn an_administrator_allows_a_library_and_a_project_preloads_it() {
     let listed = user.must(&["extension", "list"]);
     assert!(names.iter().all(|name| listed.contains(name)) && !listed.contains("dblink"), "{listed}");
     assert_eq!(user.json(&["extension", "reset"]), default);
+}
+
+#[test]
+fn commands_name_the_slots_that_keep_wal_level_or_that_they_drop() {
+    let platform = Platform::up("cli-slots", &[]);
+    let user = User::logged_in("slots", &platform);
+    user.must(&["project", "create", "shop"]);
+    user.must(&["setting", "set", "wal_level=logical", "--restart"]);
+    user.sql(&[], "alter role current_user replication");
+    user.must(&["branch", "create", "dev"]);
+    let warns = |arguments: &[&str], warning: &str| {
+        let ran = user.run(arguments);
+        assert!(ran.code == Some(0) && ran.err.contains(warning), "{}", ran.err);
+    };
+    for (branch, change) in [("dev", &["branch", "reset", "dev"][..]), ("main", &["branch", "restore", "main", "--at", "now"])] {
+        let slot = format!("feed_of_{branch}");
+        user.sql(&[branch], &format!("select pg_create_logical_replication_slot('{slot}', 'pgoutput')"));
+        warns(&["setting", "reset", "wal_level", "--restart", "--branch", branch], "while the branch has replication slots");
+        wait_until("the pageserver lists it", MINUTE, || platform.cluster.must(&["status", "--local"]).contains(&slot));
+        warns(change, &format!("warning: replication slot {slot} is gone"));
+    }
 }
