@@ -2,7 +2,6 @@
 
 use super::admin::Refused;
 use super::error::{Failure, refusal};
-use super::forgotten;
 use super::reads::accept_term;
 use crate::branches::Branches;
 use crate::reconstruct::ReconstructError;
@@ -63,7 +62,7 @@ pub async fn send(
         return Err(Refused::Request(refusal(ErrorCode::OutOfRange, text)));
     }
     if term != Term(0) {
-        forgotten::check(timeline, lsn).await.map_err(Refused::Request)?;
+        timeline.check_start(lsn).await.map_err(|error| Refused::Request(refusal(ErrorCode::Exists, error.to_string())))?;
     }
     let (branches, tenant) = (branches.clone(), timeline.tenant());
     let confirmed = (term != Term(0)).then(|| ironpage_io::spawn(async move { branches.confirm_owner(tenant).await }));

@@ -6,7 +6,6 @@ mod admin;
 mod basebackup;
 mod clean_stop;
 mod error;
-mod forgotten;
 mod import;
 mod lanes;
 mod observation;

@@ -4,6 +4,7 @@
 //! `ironpage_layout::history`). So the branch comes off at the last mark at or before X, and the records in between are ingested
 //! into it again. These are a few hundred kilobytes at most.
 
+use super::forgotten::Forgotten;
 use super::history::AtTime;
 use super::{Timeline, TimelineError, Timelines, WaitError};
 use crate::metadata::BranchRecord;
@@ -111,6 +112,15 @@ impl Timelines {
     /// leader that never came.
     pub async fn acknowledged_head(&self, timeline: &Rc<Timeline>, safekeepers: Keepers) -> Result<Lsn, TimelineError> {
         let mut known = self.ask_safekeepers(timeline, &safekeepers).await?;
+        // The archived WAL may be newer than the first answer, but not than a second one.
+        if let Some(seen) = known
+            && let Some(archived) = timeline.archived_beyond(seen.acknowledged).await
+            && let Some(again) = self.ask_safekeepers(timeline, &safekeepers).await?
+            && again.acknowledged < archived
+        {
+            let why = Forgotten { end: again.acknowledged, known: archived }.to_string();
+            return Err(TimelineError::Unavailable { timeline: timeline.id(), why });
+        }
         // If ingest is late, the WAL may be committed or not. Only the safekeepers know, so they are asked again.
         let begun = now();
         while let Some(seen) = known {

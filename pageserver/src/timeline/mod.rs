@@ -5,6 +5,7 @@ mod branch_point;
 pub(crate) mod catalog;
 mod copying;
 mod error;
+mod forgotten;
 mod format;
 mod head;
 mod history;
@@ -99,8 +100,8 @@ pub struct Timeline {
     heard: Cell<Heard>,
     /// Whether the receiver is to read the bucket's WAL, and how far it has read that.
     wants_archive: Cell<bool>,
-    /// Whether a primary's start was compared with the bucket's WAL.
-    is_start_checked: Cell<bool>,
+    /// The bucket had no later WAL than this process, or a primary has started. All later uploads are this process's own.
+    knows_archived_commits: Cell<bool>,
     archive_read_to: Cell<Lsn>,
     tail: RefCell<Option<Tail>>,
     slots: RefCell<slots::Slots>,
@@ -199,7 +200,7 @@ impl Timeline {
             heard: Cell::default(),
             wants_archive: Cell::new(false),
             tail: RefCell::default(),
-            is_start_checked: Cell::new(false),
+            knows_archived_commits: Cell::new(false),
             archive_read_to: Cell::default(),
             slots: RefCell::default(),
             replicas: RefCell::default(),
@@ -365,14 +366,6 @@ impl Timeline {
 
     pub fn note_archive_read(&self, end: Lsn) {
         self.archive_read_to.set(end);
-    }
-
-    pub fn is_start_checked(&self) -> bool {
-        self.is_start_checked.get()
-    }
-
-    pub fn note_start_checked(&self) {
-        self.is_start_checked.set(true);
     }
 
     /// A WAL stream that begins where ingest has to continue.

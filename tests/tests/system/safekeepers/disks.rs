@@ -105,6 +105,33 @@ fn safekeepers_on_other_disks_are_replaced_there_and_never_shared_with_a_copy() 
 }
 
 #[test]
+fn outdated_safekeepers_give_no_replica_and_no_branch_that_lacks_commits_of_the_bucket() {
+    let cluster = Cluster::up("outdated-readers");
+    let snapshot = |id| cluster.dir.join(format!("snapshot-{id}"));
+    cluster.must(&["down"]);
+    (1..=3).for_each(|id| copy(&dir_of(&cluster, id), &snapshot(id)));
+    cluster.start();
+    cluster.sql("create table later()");
+    cluster.must(&["endpoint", "stop", "main"]);
+    wait_uploaded(&cluster);
+    // It has not flushed that commit.
+    cluster.kill(&cluster.nth("pageserver", 0));
+    cluster.must(&["down"]);
+    for id in 1..=3 {
+        wipe(&cluster, id);
+        fs::rename(snapshot(id), dir_of(&cluster, id)).unwrap();
+    }
+    cluster.ironpage(&UP);
+    let cause = "a majority of their disks are outdated copies";
+    assert_says(&cluster.must_fail(1, &["branch", "create", "kid"]), cause);
+    let mut starting = cluster.command(&["endpoint", "start", "r", "--replica"]).spawn().unwrap();
+    let log = cluster.dir.join("logs/postgres-r.log");
+    wait_until("the start waits", MINUTE, || fs::read_to_string(&log).is_ok_and(|log| log.contains(cause)));
+    starting.kill().unwrap();
+    starting.wait().unwrap();
+}
+
+#[test]
 fn no_primary_starts_on_copies_of_all_disks_that_lack_commits_of_the_bucket() {
     let cluster = Cluster::up("all-outdated");
     let snapshot = |id| cluster.dir.join(format!("snapshot-{id}"));
