@@ -2,21 +2,27 @@
 
 use super::protocol::{self, REPLY_SIZE, RedoRecord, Reply};
 use super::{IN_FLIGHT_MAX, Job, Page, Request, Shared, WorkerError};
+use ironpage_io::IoError;
 use ironpage_io::futures::{First, race};
 use ironpage_io::net::{Reader, Writer};
 use ironpage_io::process::{Child, Spawn, describe as describe_end};
 use ironpage_io::sync::Notify;
-use ironpage_io::time::timeout;
+use ironpage_io::time::{now, sleep, timeout};
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::io;
 use std::path::Path;
 use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// Bytes that are read from the pipe at a time.
 const READ_SIZE: usize = 64 << 10;
 /// A request buffer that is larger than this is freed once it is written.
 const KEEP_SIZE: usize = 256 << 10;
+/// How long, and how often, a start is repeated while the program's file is busy.
+const BUSY_MAX: Duration = Duration::from_secs(5);
+const BUSY_PAUSE: Duration = Duration::from_millis(5);
 
 /// How a session with a process ended.
 enum End {
@@ -99,7 +105,21 @@ pub(super) async fn start(shared: &Shared) -> Result<Child, WorkerError> {
         current_dir: program.library.parent().map(Path::to_path_buf),
         ..Spawn::default()
     };
-    Child::spawn_with(spawn).map_err(|error| WorkerError::Start { program: program.to_string(), error: error.to_string() })
+    let begun = now();
+    loop {
+        match Child::spawn_with(spawn.clone()) {
+            Err(error) if is_busy(&error) && begun.elapsed() < BUSY_MAX => sleep(BUSY_PAUSE).await,
+            started => {
+                return started.map_err(|error| WorkerError::Start { program: program.to_string(), error: error.to_string() });
+            }
+        }
+    }
+}
+
+/// A file that is open for writing cannot be executed (ETXTBSY, execve(2)). If another thread has started a child while the program
+/// was being copied, that child has the copy open until its own exec.
+fn is_busy(error: &IoError) -> bool {
+    error.errno().is_some_and(|errno| io::Error::from_raw_os_error(errno.0).kind() == io::ErrorKind::ExecutableFileBusy)
 }
 
 async fn serve(shared: &Shared, mut child: Child) {

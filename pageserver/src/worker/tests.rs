@@ -316,6 +316,19 @@ fn a_generic_record_changes_nothing_beyond_its_page() {
 }
 
 #[test]
+fn a_start_waits_until_the_new_copy_of_the_program_is_closed() {
+    run(async {
+        let worker = worker();
+        let open = std::fs::File::options().append(true).open(&worker.program.postgres).unwrap();
+        let _closing = ironpage_io::spawn(async move {
+            ironpage_io::time::sleep(Duration::from_millis(50)).await;
+            drop(open);
+        });
+        worker.check().await.unwrap();
+    });
+}
+
+#[test]
 fn damaged_records_harm_no_page_but_their_own() {
     run(async {
         let worker = worker();
