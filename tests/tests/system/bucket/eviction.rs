@@ -97,7 +97,13 @@ fn a_small_disk_holds_more_data_than_its_size_and_keeps_all_history() {
     wait_until("the bucket has more layers than the disk could hold", LONG, || {
         of_main(&cluster, "main", "layer_bytes") > 96 * MIB
     });
-    cluster.must(&["branch", "create", "past", "--at", &before]);
+    // A layer is larger than this disk's reserve, so the disk is full now and then until an upload ends.
+    wait_until("there is room for a branch", LONG, || {
+        let made = cluster.ironpage(&["branch", "create", "past", "--at", &before]);
+        let said = String::from_utf8_lossy(&made.stderr);
+        assert!(made.status.success() || said.contains("No space left on device"), "{said}");
+        made.status.success()
+    });
     cluster.must(&["endpoint", "start", "past", "--branch", "past"]);
     assert_eq!(cluster.sql_on("past", ALL_ROWS), expected);
     assert!(!ask(&cluster, "/v1/status")["notices"].to_string().contains("given up early"));
