@@ -169,6 +169,7 @@ impl BranchError {
                 TimelineError::HasChildren { .. } => Refusal::HasChildren,
                 TimelineError::Unavailable { .. }
                 | TimelineError::WalGone { .. }
+                | TimelineError::Forgotten { .. }
                 | TimelineError::Busy { .. }
                 | TimelineError::Wait(_) => Refusal::Unavailable,
                 TimelineError::Head(HeadError::Ancestor(_)) | TimelineError::Store(StoreError::Delayed { .. }) => {

@@ -66,7 +66,7 @@ use ironpage_io::futures::race;
 use ironpage_io::sync::Permits;
 use ironpage_io::sync::{Notified, Notify};
 use ironpage_io::time::wall_clock;
-use ironpage_layout::{TenantId, TimelineId};
+use ironpage_layout::{Lsn, TenantId, TimelineId};
 use lease::Leases;
 use moves::Moves;
 use open_changes::OpenChanges;
@@ -346,7 +346,18 @@ impl Branches {
         found.filter(|_| branch.state == BranchState::Active).ok_or_else(|| BranchError::not_active(branch))
     }
 
-    fn keepers(&self, branch: &BranchRecord) -> Keepers {
+    /// Other branches read a timeline up to where they came off, so that WAL must never be written again.
+    pub(crate) fn read_by_others(&self, timeline: &Timeline) -> Lsn {
+        let state = self.state();
+        let ends = state.readers(timeline.tenant(), timeline.id()).filter_map(|reader| {
+            // A reader that has taken the place of a deleted branch begins in that one's WAL.
+            let came_off = self.timeline(reader).ok().and_then(|reader| reader.record().ancestor);
+            if came_off.is_some_and(|it| it.timeline == timeline.id()) { Some(reader.start_lsn) } else { reader.mark }
+        });
+        ends.max().unwrap_or_default()
+    }
+
+    pub(crate) fn keepers(&self, branch: &BranchRecord) -> Keepers {
         let pool = self.pool();
         Keepers {
             members: (branch.kind != BranchKind::Archive && !pool.addresses().is_empty()).then(|| pool.of(branch)),

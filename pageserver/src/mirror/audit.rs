@@ -46,6 +46,7 @@ impl Mirror {
             }
         }
         self.open_archives(branches, &inherited);
+        self.forks.inherit(self.metadata(branches).branches(), &contents, &inherited);
         self.compare(branches, &contents, begun);
         for (id, (entry, manifest)) in &inherited {
             let confirmed = manifest.layers.iter().filter(|layer| layer.sequence < entry.layers_confirmed_below);

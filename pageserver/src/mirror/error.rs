@@ -1,5 +1,6 @@
 //! What keeps a mirror from its work.
 
+use super::fork::Fork;
 use crate::timeline::TimelineError;
 use ironpage_bucket::generation::Refusal;
 use ironpage_layout::bucket::{InventoryError, Owner};
@@ -20,6 +21,8 @@ pub enum MirrorError {
     Io(#[from] ironpage_io::IoError),
     #[error(transparent)]
     Wal(#[from] TimelineError),
+    #[error(transparent)]
+    Fork(#[from] Fork),
     #[error("no majority of the safekeepers confirms this pageserver's generation: {why}")]
     NoQuorum { why: String },
     #[error("no majority of the safekeepers says which tenants exist, and new ones cannot know: {why}")]

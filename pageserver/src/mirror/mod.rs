@@ -4,7 +4,8 @@
 //! metadata. `publish` uploads layers, manifests and inventories, and `wal` the WAL. `audit` finds out what the bucket really has,
 //! `deletion` removes what nobody needs there, and `trim` does so at the safekeepers. One `heartbeat` for all tenants checks that
 //! the cluster still owns the bucket. `bundles` uploads what clean stops have kept, and `handover` ends the mirror of a tenant
-//! that moves. `scrub` reads confirmed objects again, and `encryption` looks after the keys.
+//! that moves. `scrub` reads confirmed objects again, and `encryption` looks after the keys. `fork` stops all uploads if the
+//! safekeepers have another history than the bucket.
 //! docs/internals/bucket-design.md explains the whole.
 
 pub(crate) mod attachment;
@@ -15,6 +16,7 @@ pub(crate) mod contents;
 mod deletion;
 mod encryption;
 mod error;
+mod fork;
 mod generation;
 mod handover;
 mod heartbeat;

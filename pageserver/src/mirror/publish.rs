@@ -109,6 +109,7 @@ impl Mirror {
             self.pause(PERIOD).await;
             let upload = async || {
                 if self.metadata_in_bucket().number < number {
+                    self.check_histories(branches).await?;
                     let (metadata, version) = (self.metadata(branches), self.next_version(self.may_write()?));
                     self.note_upload(version).await?;
                     self.put(Item::Metadata(version), metadata.inventory(self.tenant, version).encode().into(), Put::New).await?;
@@ -157,6 +158,7 @@ impl Publisher<'_> {
     /// then, so an outage keeps no replaced files on the disk.
     async fn step(&mut self, branches: &Branches) -> Result<(), MirrorError> {
         let mirror = self.mirror;
+        mirror.check_histories(branches).await?;
         // Nothing waits until `facts` is complete, so everything is of one moment.
         let (state, metadata, version) = (branches.state(), mirror.metadata(branches), mirror.next_version(mirror.may_write()?));
         let needed = metadata.branches().filter_map(|branch| {

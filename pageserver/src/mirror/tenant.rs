@@ -2,6 +2,7 @@
 
 use super::bundles::Bundles;
 use super::error::SAFEKEEPERS_HAVE;
+use super::fork::Forks;
 use super::problems::{Problems, Task};
 use super::publish::Facts;
 use super::registers::Registers;
@@ -49,6 +50,7 @@ pub(super) struct Mirror {
     /// The newest inventory of an earlier generation, if it is complete. For the status, until this generation has one.
     pub inherited: RefCell<Option<Rc<Facts>>>,
     pub wal: Wal,
+    pub forks: Forks,
     pub started: Instant,
     /// Set while an inventory waits for its uploads.
     pub publishing_since: Cell<Option<Instant>>,
@@ -127,6 +129,7 @@ impl Mirror {
             })),
             inherited: RefCell::default(),
             wal: Wal::default(),
+            forks: Forks::default(),
             started: now(),
             publishing_since: Cell::new(None),
             wants_inventory: Cell::new(false),
@@ -273,6 +276,7 @@ impl Mirror {
     /// Uploads other than inventories need no fresh confirmation, because they cannot harm another owner.
     pub fn may_write(&self) -> Result<Claim, MirrorError> {
         self.shared.ownership.check()?;
+        self.forks.check()?;
         Ok(self.ownership()?.claim())
     }
 

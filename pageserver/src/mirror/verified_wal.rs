@@ -17,7 +17,7 @@ use std::rc::Rc;
 const BYTES_PER_TURN: usize = 128 << 10;
 
 /// Why an attempt failed.
-enum Refusal {
+pub(super) enum Refusal {
     Unread(TimelineError),
     Damaged(String),
 }
@@ -154,7 +154,7 @@ async fn lead_in(mut wal: WalSource<'_>, start: Lsn, segment: Lsn) -> Result<Opt
 }
 
 /// The first place in these pages where a record ends, by their headers. `begin` is the start of a page.
-fn first_record_end(begin: Lsn, bytes: &[u8]) -> Result<Option<Lsn>, Refusal> {
+pub(super) fn first_record_end(begin: Lsn, bytes: &[u8]) -> Result<Option<Lsn>, Refusal> {
     for (page, at) in bytes.chunks(WAL_PAGE_SIZE as usize).zip((begin.0..).step_by(WAL_PAGE_SIZE as usize).map(Lsn)) {
         // A segment switch leaves pages of zeros.
         if at.segment_offset() > 0 && page.iter().all(|byte| *byte == 0) {

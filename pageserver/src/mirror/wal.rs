@@ -327,6 +327,7 @@ impl Mirror {
     }
 
     async fn do_job(&self, branches: &Branches, timeline: &Timeline, piece: WalPiece, job: Job) -> Result<Finding, MirrorError> {
+        Box::pin(self.check_history(branches, timeline.id())).await?;
         let (id, item, sent) = (timeline.id(), Item::Wal(timeline.id(), piece), now());
         let finding = if let Job::Check(Some(crc)) = job {
             self.examine(branches, (item, piece.length()), async |bytes| on_helper(async move || crc32c(&bytes)).await == crc)

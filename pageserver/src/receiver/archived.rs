@@ -50,26 +50,26 @@ impl ArchivedWal {
         if let found @ Found::Wal(_) = self.read_listed(at).await? {
             return Ok(found);
         }
-        self.list(at).await?;
+        let whole = self.list(at).await?.into_iter().filter(|(piece, length)| piece.length() == *length);
+        self.pieces = whole.map(|(piece, _)| piece).collect();
+        self.pieces.sort_by_key(|piece| std::cmp::Reverse(piece.end));
         self.read_listed(at).await
     }
 
-    /// The end of the last WAL in the segment of `at`; [`Lsn::INVALID`] if there is none.
-    pub async fn end_of_segment(&mut self, at: Lsn) -> Result<Lsn, Error> {
-        self.list(at).await?;
-        Ok(self.pieces.first().map_or(Lsn::INVALID, |piece| piece.end))
+    /// The end of the last WAL in the segment of `at`; [`Lsn::INVALID`] if there is none. An object that is cut short counts too.
+    pub async fn end_of_segment(&self, at: Lsn) -> Result<Lsn, Error> {
+        Ok(self.list(at).await?.into_iter().map(|(piece, _)| piece.end).max().unwrap_or_default())
     }
 
-    async fn list(&mut self, at: Lsn) -> Result<(), Error> {
+    /// The objects of the segment of `at`, with their lengths.
+    async fn list(&self, at: Lsn) -> Result<Vec<(WalPiece, u64)>, Error> {
         let prefix = Name::prefix_of_segment(self.tenant, self.timeline, at);
         let listed = self.bucket().call(async move |bucket| bucket.list(&prefix).await).await?;
         let pieces = listed.iter().filter_map(|object| match Name::parse(&object.key)?.item {
-            Item::Wal(_, piece) if piece.length() == object.length => Some(piece),
+            Item::Wal(_, piece) => Some((piece, object.length)),
             _ => None,
         });
-        self.pieces = pieces.collect();
-        self.pieces.sort_by_key(|piece| std::cmp::Reverse(piece.end));
-        Ok(())
+        Ok(pieces.collect())
     }
 
     /// From now on, reads exclude damage on the way, and try another object if there is one.

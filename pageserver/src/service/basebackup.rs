@@ -62,7 +62,8 @@ pub async fn send(
         return Err(Refused::Request(refusal(ErrorCode::OutOfRange, text)));
     }
     if term != Term(0) {
-        timeline.check_start(lsn).await.map_err(|error| Refused::Request(refusal(ErrorCode::Exists, error.to_string())))?;
+        let checked = timeline.check_start(lsn, branches.read_by_others(timeline)).await;
+        checked.map_err(|error| Refused::Request(refusal(ErrorCode::Exists, error.to_string())))?;
     }
     let (branches, tenant) = (branches.clone(), timeline.tenant());
     let confirmed = (term != Term(0)).then(|| ironpage_io::spawn(async move { branches.confirm_owner(tenant).await }));

@@ -115,11 +115,8 @@ impl Timelines {
         // The archived WAL may be newer than the first answer, but not than a second one.
         if let Some(seen) = known
             && let Some(archived) = timeline.archived_beyond(seen.acknowledged).await
-            && let Some(again) = self.ask_safekeepers(timeline, &safekeepers).await?
-            && again.acknowledged < archived
         {
-            let why = Forgotten { end: again.acknowledged, known: archived }.to_string();
-            return Err(TimelineError::Unavailable { timeline: timeline.id(), why });
+            self.committed_covering(timeline, &safekeepers, archived).await?;
         }
         // If ingest is late, the WAL may be committed or not. Only the safekeepers know, so they are asked again.
         let begun = now();
@@ -141,6 +138,23 @@ impl Timelines {
             }
         }
         Ok(timeline.wait_for(Lsn::INVALID, COMMITTED_WAIT).await?)
+    }
+
+    /// Returns how far the safekeepers know their WAL to be committed. Fails if it ends before `archived`, which the bucket had
+    /// before the call.
+    pub async fn committed_covering(
+        &self,
+        timeline: &Rc<Timeline>,
+        safekeepers: &Keepers,
+        archived: Lsn,
+    ) -> Result<Lsn, TimelineError> {
+        match self.ask_safekeepers(timeline, safekeepers).await? {
+            Some(seen) if seen.acknowledged < archived => {
+                let why = Forgotten { end: seen.acknowledged, known: archived };
+                Err(TimelineError::Forgotten { timeline: timeline.id(), why })
+            }
+            seen => Ok(seen.map_or(Lsn::INVALID, |seen| seen.committed)),
+        }
     }
 
     /// Returns `None` if no leader ever wrote to the timeline.

@@ -1,6 +1,7 @@
 //! What can go wrong with a timeline.
 
 use super::HeadError;
+use super::forgotten::Forgotten;
 use crate::ingest::IngestError;
 use crate::reconstruct::ReconstructError;
 use crate::store::StoreError;
@@ -128,6 +129,8 @@ pub enum TimelineError {
     /// Neither the safekeepers nor the bucket have intact WAL.
     #[error("timeline {timeline}: {why}")]
     WalGone { timeline: TimelineId, why: String },
+    #[error("timeline {timeline}: {why}")]
+    Forgotten { timeline: TimelineId, why: Forgotten },
     #[error("the import says that it sent {sent} items, but {received} arrived")]
     Incomplete { sent: u64, received: u64 },
     #[error("item {item} of the import: {why}")]

@@ -10,7 +10,7 @@ use ironpage_io::time::timeout;
 use ironpage_layout::Lsn;
 use std::time::Duration;
 
-/// A slow or failing bucket is no reason to refuse commits.
+/// A slow or failing bucket is no reason to refuse commits. The mirror then finds a second history before it uploads.
 const BUCKET_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
@@ -25,9 +25,9 @@ pub struct Forgotten {
 }
 
 impl Timeline {
-    /// Fails if commits are known after `start`, where a primary is about to begin.
-    pub async fn check_start(&self, start: Lsn) -> Result<(), Forgotten> {
-        let known = self.archived_end(start).await.unwrap_or(Lsn::INVALID).max(self.committed_lsn());
+    /// Fails if commits are known after `start`, where a primary is about to begin. Other branches read this one up to `read_to`.
+    pub async fn check_start(&self, start: Lsn, read_to: Lsn) -> Result<(), Forgotten> {
+        let known = self.archived_end(start).await.unwrap_or(Lsn::INVALID).max(self.committed_lsn()).max(read_to);
         if known > start {
             return Err(Forgotten { end: start, known });
         }
@@ -47,7 +47,7 @@ impl Timeline {
 
     /// How far the bucket has the segment of `lsn`. `None` if it does not answer, or need not be asked.
     async fn archived_end(&self, lsn: Lsn) -> Option<Lsn> {
-        let mut archive = ArchivedWal::of(Origin::of(self).into()).filter(|_| !self.knows_archived_commits.get())?;
+        let archive = ArchivedWal::of(Origin::of(self).into()).filter(|_| !self.knows_archived_commits.get())?;
         timeout(BUCKET_WAIT, archive.end_of_segment(lsn)).await.ok()?.ok()
     }
 }

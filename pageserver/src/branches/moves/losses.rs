@@ -96,20 +96,16 @@ impl Branches {
         let ingested = timeline.store().last_record_lsn();
         let committed = reports().map(|(_, report)| report.commit_lsn).fold(ingested, Lsn::max);
         // The pieces are sorted by their beginnings.
-        let pieces = contents.into_iter().flat_map(|contents| contents.wal_of(branch.timeline));
-        let whole: Vec<_> = pieces.filter(|(piece, length)| piece.length() == *length).map(|(piece, _)| piece).collect();
+        let pieces = contents.map(|contents| contents.wal_of(branch.timeline)).unwrap_or_default();
+        let whole: Vec<_> = pieces.iter().filter(|(piece, length)| piece.length() == **length).map(|(piece, _)| piece).collect();
         let reachable = whole.iter().fold(committed, |end, piece| if piece.begin <= end { end.max(piece.end) } else { end });
-        // Other branches read this one up to where they came off, so that WAL must never be written again.
-        let state = self.state();
-        let read_to = state.readers(branch.tenant, branch.timeline).filter_map(|reader| {
-            // A reader that has taken the place of a deleted branch begins in that one's WAL.
-            let came_off = self.timeline(reader).ok().and_then(|reader| reader.record().ancestor);
-            if came_off.is_some_and(|it| it.timeline == branch.timeline) { Some(reader.start_lsn) } else { reader.mark }
-        });
-        let known = whole.iter().map(|piece| piece.end).chain(read_to).fold(timeline.committed_lsn().max(reachable), Lsn::max);
+        let heard = timeline.committed_lsn().max(reachable).max(self.read_by_others(timeline));
+        let intact = whole.iter().map(|piece| piece.end).fold(heard, Lsn::max);
+        // The name of an object that is cut short still tells how far commits have gone.
+        let known = pieces.keys().map(|piece| piece.end).fold(intact, Lsn::max);
         let mut survivor = reports().max_by_key(|(_, report)| report.end).filter(|(_, report)| report.end.lsn >= known);
         if let Some((node, report)) = survivor
-            && !self.continues(timeline, (node, report), known).await?
+            && !self.continues(timeline, (node, report), intact).await?
         {
             survivor = None;
         }

@@ -12,6 +12,7 @@ use crate::timeline::{At, BranchPoint, Keepers, Stopped, Timeline};
 use ironpage_consensus::mover;
 use ironpage_daemon::warn;
 use ironpage_io::time::{now, sleep};
+use ironpage_layout::bucket::Item;
 use ironpage_layout::members::Roster;
 use ironpage_layout::rel::GLOBAL_TABLESPACE;
 use ironpage_layout::{Fork, Key, Lsn, RelTag};
@@ -43,7 +44,19 @@ impl Branches {
         let end = tail.as_ref().map_or(remains.reachable, |tail| tail.end);
         let _kept = KeptTail::set(&timeline, tail);
         // This comes first, because the last WAL may create a slot or a subscription.
-        let ingested = ingest_up_to(&timeline, end).await;
+        let ingested = ingest_up_to(&timeline, end).await.map_err(|lsn| {
+            let pieces = contents.iter().filter(|_| remains.survivor.is_none()).flat_map(|it| it.wal_of(id).into_keys());
+            let keys =
+                pieces.filter(|piece| (piece.begin..piece.end).contains(&lsn)).map(|it| Item::Wal(id, it).key(branch.tenant));
+            let advice = match Vec::from_iter(keys).join(" and ") {
+                keys if keys.is_empty() => keys,
+                keys => format!(
+                    ". If this lasts, the bucket has damage in {keys}: put that back from a copy, or move it away to give up \
+                     those commits"
+                ),
+            };
+            format!("its WAL from {lsn} to {end} exists, but cannot be read at present{advice}")
+        });
         if let Some((survivor, report)) = remains.survivor
             && !has_slots(&timeline).await
             && !may_subscribe(&timeline).await
@@ -146,8 +159,8 @@ impl Drop for KeptTail<'_> {
     }
 }
 
-/// Waits until the timeline has the WAL up to `end`, or has stopped for good.
-async fn ingest_up_to(timeline: &Timeline, end: Lsn) -> Result<(), String> {
+/// Waits until the timeline has the WAL up to `end`, or has stopped for good. The error is the position at which it stalls.
+async fn ingest_up_to(timeline: &Timeline, end: Lsn) -> Result<(), Lsn> {
     let position = || {
         let lsn =
             if timeline.stopped().is_some() { end } else { timeline.store().last_record_lsn().max(timeline.archive_read_to()) };
@@ -156,8 +169,7 @@ async fn ingest_up_to(timeline: &Timeline, end: Lsn) -> Result<(), String> {
         }
         lsn
     };
-    let reached = wait_while_moving(end, STALL_MAX, position).await;
-    reached.map_err(|lsn| format!("its WAL from {lsn} to {end} exists, but cannot be read at present"))
+    wait_while_moving(end, STALL_MAX, position).await
 }
 
 /// Waits until `position` reaches `end`. The error is the position at which it has stood still for `stall_max`.

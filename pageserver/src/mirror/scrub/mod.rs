@@ -185,7 +185,7 @@ impl Mirror {
         })
     }
 
-    fn url_of(&self, key: &str) -> String {
+    pub(super) fn url_of(&self, key: &str) -> String {
         format!("{}/{key}", self.bucket().url().trim_end_matches('/'))
     }
 }

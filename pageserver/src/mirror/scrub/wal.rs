@@ -68,6 +68,7 @@ impl Mirror {
             _ => {}
         }
         if let Ok(Some(_)) = copy {
+            Box::pin(self.check_history(branches, id)).await?;
             self.losses.forget(item);
             self.wal.with(id, |archive| archive.distrust(piece, now()));
         }

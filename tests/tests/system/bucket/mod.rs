@@ -7,6 +7,7 @@ mod doctor;
 pub mod encryption;
 mod eviction;
 mod faults;
+mod forks;
 mod generations;
 mod lifecycle;
 mod local_loss;
