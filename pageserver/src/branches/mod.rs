@@ -8,6 +8,7 @@
 mod aside;
 mod change;
 pub(crate) mod clock;
+mod commits;
 mod create;
 mod damage;
 mod delete;
@@ -189,6 +190,9 @@ impl Branches {
         if names.iter().any(|name| name == damage::FILE_NAME) {
             branches.recall_damage().await;
         }
+        if names.iter().any(|name| name == commits::FILE_NAME) {
+            branches.recall_commits().await;
+        }
         if names.iter().any(|name| name == meter::DIR_NAME) {
             branches.start_meter(Meter::last_ledger(branches.dir()).await);
         }
@@ -235,6 +239,7 @@ impl Branches {
         drop(ironpage_io::spawn(async move { branches.shared.journal.recover().await }));
         drop(ironpage_io::spawn(self.clone().expire()));
         drop(ironpage_io::spawn(self.clone().keep_up()));
+        drop(ironpage_io::spawn(self.clone().remember_commits()));
         drop(ironpage_io::spawn(self.clone().leave_ancestors()));
         drop(ironpage_io::spawn(self.clone().grow()));
         drop(ironpage_io::spawn(self.clone().keep_moving()));

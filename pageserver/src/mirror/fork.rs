@@ -1,20 +1,23 @@
 //! Checks that the safekeepers continue the WAL that earlier generations have uploaded.
 //!
-//! A primary does not wait for a bucket that is away. If it starts on outdated copies of the safekeepers' disks meanwhile, it writes
-//! other WAL at LSNs that the bucket has. Uploads would then mix two histories, and overwrite the only copy of the first
-//! (docs/decisions/0031). Nothing is remembered on the disk, so the check also holds after a restart of the pageserver.
+//! A primary does not wait for a bucket that is away. If it starts meanwhile on outdated copies of the disks of both safekeepers and
+//! pageserver, it writes other WAL at LSNs that the bucket has. Uploads would then mix two histories, and overwrite the only copy of
+//! the first (docs/decisions/0031). The check needs no file, so it also holds after a restart of the pageserver.
 
 use super::contents::Contents;
 use super::publish::Inherited;
 use super::tenant::Mirror;
 use super::verified_wal::first_record_end;
-use super::{MirrorError, REQUESTS_MAX, in_parallel};
+use super::{MirrorError, Mirrors, REQUESTS_MAX, in_parallel};
 use crate::branches::Branches;
 use crate::metadata::BranchRecord;
-use crate::receiver::WalSource;
+use crate::receiver::{Origin, Position, WalSource, positions};
 use crate::timeline::{Timeline, TimelineError};
 use ironpage_bucket::{Error, Failure};
+use ironpage_daemon::cli::Address;
+use ironpage_io::cores::on_helper;
 use ironpage_io::sync::Permits;
+use ironpage_io::time::timeout;
 use ironpage_layout::bucket::{Item, WalPiece};
 use ironpage_layout::crc::crc32c;
 use ironpage_layout::postgres::wal::{Next, Verify, WalStream};
@@ -23,16 +26,18 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
+use std::time::Duration;
 
-/// Bytes that are compared at a time.
-const WINDOW: u64 = 256 << 10;
+/// So much more is read from the safekeepers, because their records may end elsewhere.
+const OVERHANG: u64 = 256 << 10;
+const LOOK_MAX: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "branch '{branch}' has two histories: the bucket has other commits at {at} than the safekeepers, because a primary has started on \
      outdated copies of their disks. The branch lacks the earlier commits, and a restore would lack the new ones, so nothing is \
      uploaded. To save the earlier commits, restore a copy of the bucket elsewhere. To go on, run `ironpage down`, move the objects \
-     whose names begin with {first} or a later number out of {folder}, and run `ironpage up`"
+     whose names begin with {first} or a later number out of {folder}, and run `ironpage up`{children}"
 )]
 pub struct Fork {
     branch: String,
@@ -40,11 +45,14 @@ pub struct Fork {
     /// The first segment that may differ. The safekeepers still have it.
     first: String,
     folder: String,
+    /// A sentence about the branches that came off after `at`, if there are any.
+    children: String,
 }
 
 /// The timelines whose archived WAL is not known to be the safekeepers' WAL.
 #[derive(Default)]
 pub(super) struct Forks {
+    is_listed: Cell<bool>,
     unchecked: RefCell<BTreeMap<TimelineId, Rc<Unchecked>>>,
     found: RefCell<BTreeMap<TimelineId, Fork>>,
 }
@@ -67,14 +75,6 @@ struct Seen {
     crc: u32,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Verdict {
-    Same,
-    OtherAt(Lsn),
-    /// The two have no intact records at the same place.
-    Unknown,
-}
-
 impl Forks {
     /// Takes the first listing of a mirror.
     pub fn inherit<'a>(&self, branches: impl Iterator<Item = &'a BranchRecord>, contents: &Contents<'_>, inherited: &Inherited) {
@@ -87,6 +87,7 @@ impl Forks {
             (!unchecked.pieces.is_empty()).then(|| (branch.timeline, Rc::new(unchecked)))
         });
         self.unchecked.replace(unchecked.collect());
+        self.is_listed.set(true);
     }
 
     /// Fails if a timeline has two histories.
@@ -97,6 +98,30 @@ impl Forks {
     fn forget(&self, id: TimelineId) {
         self.unchecked.borrow_mut().remove(&id);
         self.found.borrow_mut().remove(&id);
+    }
+}
+
+impl Mirrors {
+    /// Why the timeline must not take WAL from the bucket, if it is known to have two histories.
+    pub fn fork_of(&self, timeline: &Timeline) -> Option<Fork> {
+        self.get(timeline.tenant())?.forks.found.borrow().get(&timeline.id()).cloned()
+    }
+
+    /// Lets a timeline go on from its survivor's WAL, even if the bucket has once listed more.
+    pub fn accept_end(&self, timeline: &Timeline) {
+        self.get(timeline.tenant()).inspect(|mirror| mirror.forks.forget(timeline.id()));
+        timeline.disregard_other_commits();
+    }
+
+    /// Whether a timeline's WAL up to `lsn` is found within a few seconds to be another history than the bucket's.
+    pub async fn finds_fork(&self, branches: &Branches, timeline: &Timeline, lsn: Lsn) -> bool {
+        let Some(mirror) = self.started(branches, timeline.tenant()) else { return false };
+        let look = async {
+            let _ = timeline.wait_for(lsn, LOOK_MAX / 2).await;
+            mirror.wait_until(|| mirror.forks.is_listed.get()).await;
+            mirror.check_history(branches, timeline.id()).await
+        };
+        matches!(timeout(LOOK_MAX, Box::pin(look)).await, Ok(Err(MirrorError::Fork(_))))
     }
 }
 
@@ -122,14 +147,19 @@ impl Mirror {
     pub async fn check_history(&self, branches: &Branches, id: TimelineId) -> Result<(), MirrorError> {
         let Some(unchecked) = self.forks.unchecked.borrow().get(&id).cloned() else { return Ok(()) };
         let _turn = unchecked.turn.take().await;
+        if !self.forks.unchecked.borrow().contains_key(&id) {
+            return Ok(());
+        }
         let Some((timeline, branch)) = self.written(branches, id).zip(branches.state().branch(self.tenant, id).cloned()) else {
             self.forks.forget(id);
             return Ok(());
         };
-        if let Some(fork) = self.forks.found.borrow().get(&id) {
-            return Err(fork.clone().into());
+        let found = self.forks.found.borrow().get(&id).map(|fork| fork.at);
+        if let Some(at) = found {
+            return Err(self.note_fork(branches, &branch, &unchecked, at));
         }
         let end = unchecked.pieces.last().map_or(Lsn::INVALID, |piece| piece.end);
+        timeline.note_commits(end);
         let told = match timeline.committed_lsn() < end {
             true => branches.timelines().committed_covering(&timeline, &branches.keepers(&branch), end).await,
             false => Ok(end),
@@ -138,11 +168,9 @@ impl Mirror {
         let head = timeline.committed_lsn().max(told.as_ref().copied().unwrap_or_default());
         if head.min(end) > unchecked.compared.get() {
             if let Some(at) = self.find_fork(&timeline, &branch, &unchecked, head).await? {
-                let key = Item::Wal(id, WalPiece::segment_of(unchecked.flushed)).key(self.tenant);
-                let (folder, first) = key.rsplit_once('/').expect("the WAL of a timeline is in a folder");
-                let fork = Fork { branch: branch.name.clone(), at, first: first.into(), folder: self.url_of(folder) };
-                self.forks.found.borrow_mut().insert(id, fork.clone());
-                return Err(fork.into());
+                // The operator needs endpoints to save the rows of the running history.
+                timeline.disregard_other_commits();
+                return Err(self.note_fork(branches, &branch, &unchecked, at));
             }
             unchecked.compared.set(head);
         }
@@ -153,7 +181,26 @@ impl Mirror {
         Ok(())
     }
 
-    /// Compares the last intact records before `head`. Two histories differ in all records after their fork, so no others are read.
+    /// Describes a fork with the present names of the branches.
+    fn note_fork(&self, branches: &Branches, branch: &BranchRecord, unchecked: &Unchecked, at: Lsn) -> MirrorError {
+        let key = Item::Wal(branch.timeline, WalPiece::segment_of(unchecked.flushed)).key(self.tenant);
+        let (folder, first) = key.rsplit_once('/').expect("the WAL of a timeline is in a folder");
+        let state = branches.state();
+        let later = state.readers(self.tenant, branch.timeline).filter(|child| child.start_lsn > at);
+        let children = Vec::from_iter(later.map(|child| format!("'{}'", child.name))).join(", ");
+        let children = match children.is_empty() {
+            true => children,
+            false => {
+                format!(". First delete those of {children} that were made from the earlier commits, because they would mix both")
+            }
+        };
+        let fork = Fork { branch: branch.name.clone(), at, first: first.into(), folder: self.url_of(folder), children };
+        self.forks.found.borrow_mut().insert(branch.timeline, fork.clone());
+        fork.into()
+    }
+
+    /// Compares the bucket's WAL before `head` with the safekeepers'. All of it is read, because a job that is run again may write
+    /// the same records at the same LSNs, so that two histories can end alike.
     async fn find_fork(
         &self,
         timeline: &Timeline,
@@ -161,43 +208,63 @@ impl Mirror {
         unchecked: &Unchecked,
         head: Lsn,
     ) -> Result<Option<Lsn>, MirrorError> {
-        let (start, members) = (timeline.record().start_lsn, self.shared.pool.of(branch));
-        for piece in unchecked.pieces.iter().rev() {
-            let (first, mut to) = (piece.begin.max(unchecked.flushed.page_start()).max(start), piece.end.min(head));
-            while to > first {
-                let from = Lsn(to.0.saturating_sub(WINDOW)).page_start().max(first);
-                let theirs = self.archived_records(timeline.id(), *piece, from..to).await?;
-                // The safekeepers' records may begin and end elsewhere.
-                let around = from.page_start().max(start)..head.min(to + WINDOW);
-                to = from;
-                if theirs.is_empty() {
-                    continue;
-                }
-                let mut source = WalSource::new(timeline, &members, head).with_archive_below(Lsn::INVALID);
-                let ours = match source.read_range(around.clone()).await {
-                    // They delete only WAL before the bucket's layers.
-                    Err(_) if source.is_trimmed() => return Ok(None),
-                    read => records(around.start, &read?),
-                };
-                match compare(&ours, &theirs) {
-                    Verdict::Same => return Ok(None),
-                    Verdict::OtherAt(lsn) => return Ok(Some(lsn)),
-                    Verdict::Unknown => {}
-                }
-            }
+        let members = self.shared.pool.of(branch);
+        if !has_term_since(timeline, (&members, self.shared.pool.majority(branch)), unchecked.flushed).await {
+            return Ok(None);
         }
-        Ok(None)
+        let (first, fork) = (unchecked.flushed.page_start().max(timeline.record().start_lsn), Cell::new(Lsn::MAX));
+        let compare = async |piece: &WalPiece| {
+            let wal = piece.begin.max(first)..piece.end.min(head);
+            if piece.end > unchecked.compared.get() && wal.start < wal.end.min(fork.get()) {
+                let _permit = self.shared.comparisons.take().await;
+                let found = self.fork_in(timeline, &members, *piece, wal, head).await?;
+                fork.update(|fork| fork.min(found.unwrap_or(Lsn::MAX)));
+            }
+            Ok::<_, MirrorError>(())
+        };
+        in_parallel(&unchecked.pieces, REQUESTS_MAX, compare).await?;
+        Ok(Some(fork.get()).filter(|lsn| *lsn != Lsn::MAX))
     }
 
-    /// An object that cannot be read has none. Otherwise it would end all uploads, although the safekeepers can replace it.
-    async fn archived_records(&self, id: TimelineId, piece: WalPiece, wal: Range<Lsn>) -> Result<Vec<Seen>, MirrorError> {
-        let (key, range) = (Item::Wal(id, piece).key(self.tenant), wal.start.since(piece.begin)..wal.end.since(piece.begin));
-        match self.bucket().get_range(&key, range).await {
-            Ok(Some(bytes)) => Ok(records(wal.start, &bytes)),
-            Err(error @ Error { failure: Failure::Passing(_), .. }) => Err(error.into()),
-            Ok(None) | Err(_) => Ok(Vec::new()),
-        }
+    /// The same for a part of one object.
+    async fn fork_in(
+        &self,
+        timeline: &Timeline,
+        members: &[Address],
+        piece: WalPiece,
+        wal: Range<Lsn>,
+        head: Lsn,
+    ) -> Result<Option<Lsn>, MirrorError> {
+        let key = Item::Wal(timeline.id(), piece).key(self.tenant);
+        let theirs = match self.bucket().get_range(&key, wal.start.since(piece.begin)..wal.end.since(piece.begin)).await {
+            Ok(Some(bytes)) => bytes,
+            Err(error @ Error { failure: Failure::Passing(_), .. }) => return Err(error.into()),
+            // An object that cannot be read must not end all uploads, because the safekeepers can replace it.
+            Ok(None) | Err(_) => return Ok(None),
+        };
+        let (origin, members) = (Origin::of(timeline), members.to_vec());
+        let compare = async move || {
+            let around = wal.start.page_start().max(origin.start_lsn)..head.min(wal.end + OVERHANG);
+            let mut source = WalSource::of(origin.into(), &members, head).with_archive_below(Lsn::INVALID);
+            let ours = match source.read_range(around.clone()).await {
+                // They delete only WAL before the bucket's layers.
+                Err(_) if source.is_trimmed() => return Ok(None),
+                read => read?,
+            };
+            if ours[wal.start.since(around.start) as usize..].starts_with(&theirs) {
+                return Ok(None);
+            }
+            Ok(first_difference(&records(around.start, &ours), &records(wal.start, &theirs)))
+        };
+        on_helper(compare).await.map_err(MirrorError::Wal)
     }
+}
+
+/// Whether a primary may have started at or after `lsn`. Otherwise a restart under load would read much WAL in vain.
+async fn has_term_since(timeline: &Timeline, (members, majority): (&[Address], usize), lsn: Lsn) -> bool {
+    let start_of = |position| if let Position::At(at) = position { Some(at.term_start) } else { None };
+    let starts = Vec::from_iter(positions(members, majority, &timeline.hello()).await.into_iter().filter_map(start_of));
+    starts.len() < majority || starts.iter().any(|start| *start >= lsn)
 }
 
 /// The whole records in `bytes`, up to the first damage. `begin` is the start of a page or the end of a record.
@@ -213,17 +280,12 @@ fn records(begin: Lsn, bytes: &[u8]) -> Vec<Seen> {
     seen
 }
 
-/// Records are compared instead of bytes, because damage in the padding between two records must not look like another history.
-fn compare(ours: &[Seen], theirs: &[Seen]) -> Verdict {
-    let mut verdict = Verdict::Unknown;
-    for their in theirs {
-        match ours.get(ours.partition_point(|our| our.end <= their.start)).filter(|our| our.start < their.end) {
-            Some(our) if our != their => return Verdict::OtherAt(their.start),
-            Some(_) => verdict = Verdict::Same,
-            None => {}
-        }
-    }
-    verdict
+/// Where the two have different intact records. Other differences, such as in the padding between records, are only damage.
+fn first_difference(ours: &[Seen], theirs: &[Seen]) -> Option<Lsn> {
+    let differs = |their: &&Seen| {
+        ours.get(ours.partition_point(|our| our.end <= their.start)).is_some_and(|our| our.start < their.end && our != *their)
+    };
+    theirs.iter().find(differs).map(|their| their.start)
 }
 
 #[cfg(test)]
@@ -237,11 +299,11 @@ mod tests {
     #[test]
     fn only_different_records_at_one_place_are_another_history() {
         let ours = seen(&[(100, 200, 1), (200, 300, 2), (300, 400, 3)]);
-        assert_eq!(compare(&ours, &seen(&[(40, 100, 9), (100, 200, 1)])), Verdict::Same);
-        assert_eq!(compare(&ours, &seen(&[(300, 400, 3), (400, 500, 4)])), Verdict::Same);
-        assert_eq!(compare(&ours, &seen(&[(100, 200, 1), (200, 300, 7)])), Verdict::OtherAt(Lsn(200)));
-        assert_eq!(compare(&ours, &seen(&[(392, 500, 3)])), Verdict::OtherAt(Lsn(392)));
-        assert_eq!(compare(&ours, &seen(&[(40, 100, 9), (400, 500, 4)])), Verdict::Unknown);
-        assert_eq!(compare(&[], &ours), Verdict::Unknown);
+        assert_eq!(first_difference(&ours, &seen(&[(40, 100, 9), (100, 200, 1)])), None);
+        assert_eq!(first_difference(&ours, &seen(&[(300, 400, 3), (400, 500, 4)])), None);
+        assert_eq!(first_difference(&ours, &seen(&[(100, 200, 1), (200, 300, 7)])), Some(Lsn(200)));
+        assert_eq!(first_difference(&ours, &seen(&[(392, 500, 3)])), Some(Lsn(392)));
+        assert_eq!(first_difference(&ours, &seen(&[(40, 100, 9), (400, 500, 4)])), None);
+        assert_eq!(first_difference(&[], &ours), None);
     }
 }

@@ -109,6 +109,7 @@ struct Shared {
     listings: Permits,
     repairs: Permits,
     conversions: Permits,
+    comparisons: Permits,
     /// Number of objects that the store had acknowledged, and then lost or damaged.
     lost: Cell<u64>,
     is_stopping: Cell<bool>,
@@ -135,6 +136,7 @@ impl Mirrors {
             listings: Permits::new(QUESTIONS_MAX),
             repairs: Permits::new(QUESTIONS_MAX),
             conversions: Permits::new(CONVERSIONS_MAX),
+            comparisons: Permits::new(REQUESTS_MAX),
             lost: Cell::new(0),
             is_stopping: Cell::new(false),
             claimed: Notify::new(),

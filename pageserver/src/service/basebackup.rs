@@ -62,7 +62,12 @@ pub async fn send(
         return Err(Refused::Request(refusal(ErrorCode::OutOfRange, text)));
     }
     if term != Term(0) {
-        let checked = timeline.check_start(lsn, branches.read_by_others(timeline)).await;
+        let check = async || timeline.check_start(lsn, branches.read_by_others(timeline)).await;
+        let mut checked = check().await;
+        // The advice for outdated safekeepers would lose commits if a primary has written to them since.
+        if checked.is_err() && branches.mirrors().finds_fork(branches, timeline, lsn).await {
+            checked = check().await;
+        }
         checked.map_err(|error| Refused::Request(refusal(ErrorCode::Exists, error.to_string())))?;
     }
     let (branches, tenant) = (branches.clone(), timeline.tenant());

@@ -114,9 +114,9 @@ impl Timelines {
         let mut known = self.ask_safekeepers(timeline, &safekeepers).await?;
         // The archived WAL may be newer than the first answer, but not than a second one.
         if let Some(seen) = known
-            && let Some(archived) = timeline.archived_beyond(seen.acknowledged).await
+            && let Some(end) = timeline.commits_beyond(seen.acknowledged).await
         {
-            self.committed_covering(timeline, &safekeepers, archived).await?;
+            self.committed_covering(timeline, &safekeepers, end).await?;
         }
         // If ingest is late, the WAL may be committed or not. Only the safekeepers know, so they are asked again.
         let begun = now();
@@ -140,17 +140,17 @@ impl Timelines {
         Ok(timeline.wait_for(Lsn::INVALID, COMMITTED_WAIT).await?)
     }
 
-    /// Returns how far the safekeepers know their WAL to be committed. Fails if it ends before `archived`, which the bucket had
+    /// Returns how far the safekeepers know their WAL to be committed. Fails if it ends before `known`, which was committed
     /// before the call.
     pub async fn committed_covering(
         &self,
         timeline: &Rc<Timeline>,
         safekeepers: &Keepers,
-        archived: Lsn,
+        known: Lsn,
     ) -> Result<Lsn, TimelineError> {
         match self.ask_safekeepers(timeline, safekeepers).await? {
-            Some(seen) if seen.acknowledged < archived => {
-                let why = Forgotten { end: seen.acknowledged, known: archived };
+            Some(seen) if seen.acknowledged < known => {
+                let why = Forgotten { end: seen.acknowledged, known };
                 Err(TimelineError::Forgotten { timeline: timeline.id(), why })
             }
             seen => Ok(seen.map_or(Lsn::INVALID, |seen| seen.committed)),

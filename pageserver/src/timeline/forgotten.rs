@@ -27,7 +27,8 @@ pub struct Forgotten {
 impl Timeline {
     /// Fails if commits are known after `start`, where a primary is about to begin. Other branches read this one up to `read_to`.
     pub async fn check_start(&self, start: Lsn, read_to: Lsn) -> Result<(), Forgotten> {
-        let known = self.archived_end(start).await.unwrap_or(Lsn::INVALID).max(self.committed_lsn()).max(read_to);
+        self.ask_archive(start).await;
+        let known = self.known_commits().max(read_to);
         if known > start {
             return Err(Forgotten { end: start, known });
         }
@@ -35,19 +36,40 @@ impl Timeline {
         Ok(())
     }
 
-    /// The end of the bucket's WAL, if that is beyond both `lsn` and the commits that this process knows.
-    pub(super) async fn archived_beyond(&self, lsn: Lsn) -> Option<Lsn> {
-        let archived = self.archived_end(lsn.max(self.committed_lsn())).await?;
-        if archived <= self.committed_lsn() {
-            self.knows_archived_commits.set(true);
-            return None;
-        }
-        (archived > lsn).then_some(archived)
+    /// How far commits are known to exist, even if the safekeepers have not told this process of them.
+    pub fn known_commits(&self) -> Lsn {
+        self.noted_commits.get().max(self.committed_lsn())
     }
 
-    /// How far the bucket has the segment of `lsn`. `None` if it does not answer, or need not be asked.
-    async fn archived_end(&self, lsn: Lsn) -> Option<Lsn> {
-        let archive = ArchivedWal::of(Origin::of(self).into()).filter(|_| !self.knows_archived_commits.get())?;
-        timeout(BUCKET_WAIT, archive.end_of_segment(lsn)).await.ok()?.ok()
+    /// Takes the end of commits that the bucket has, or that an earlier process knew.
+    pub fn note_commits(&self, end: Lsn) {
+        self.noted_commits.update(|known| known.max(end));
+    }
+
+    /// From now on only the safekeepers count, because the other commits were given up, or belong to another history.
+    pub fn disregard_other_commits(&self) {
+        self.noted_commits.take();
+        self.knows_archived_commits.set(true);
+    }
+
+    /// The end of the known commits, if that is beyond both `lsn` and those of which the safekeepers have told.
+    pub(super) async fn commits_beyond(&self, lsn: Lsn) -> Option<Lsn> {
+        let has_answered = self.ask_archive(lsn.max(self.committed_lsn())).await;
+        if self.known_commits() > self.committed_lsn() {
+            return Some(self.known_commits()).filter(|known| *known > lsn);
+        }
+        self.knows_archived_commits.update(|knows| knows || has_answered);
+        None
+    }
+
+    /// Notes how far the bucket has the segment of `lsn`, if that is still of interest. Returns whether it has answered.
+    async fn ask_archive(&self, lsn: Lsn) -> bool {
+        let is_wanted = || !self.knows_archived_commits.get();
+        let Some(archive) = ArchivedWal::of(Origin::of(self).into()).filter(|_| is_wanted()) else { return false };
+        let Ok(Ok(end)) = timeout(BUCKET_WAIT, archive.end_of_segment(lsn)).await else { return false };
+        if is_wanted() {
+            self.note_commits(end);
+        }
+        true
     }
 }

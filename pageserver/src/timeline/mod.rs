@@ -100,8 +100,10 @@ pub struct Timeline {
     heard: Cell<Heard>,
     /// Whether the receiver is to read the bucket's WAL, and how far it has read that.
     wants_archive: Cell<bool>,
-    /// The bucket had no later WAL than this process, or a primary has started. All later uploads are this process's own.
+    /// The bucket had no later WAL of this history than this process, or a primary has started. All later uploads are this process's own.
     knows_archived_commits: Cell<bool>,
+    /// The end of the commits that the bucket or an earlier process has shown.
+    noted_commits: Cell<Lsn>,
     archive_read_to: Cell<Lsn>,
     tail: RefCell<Option<Tail>>,
     slots: RefCell<slots::Slots>,
@@ -201,6 +203,7 @@ impl Timeline {
             wants_archive: Cell::new(false),
             tail: RefCell::default(),
             knows_archived_commits: Cell::new(false),
+            noted_commits: Cell::default(),
             archive_read_to: Cell::default(),
             slots: RefCell::default(),
             replicas: RefCell::default(),

@@ -88,6 +88,9 @@ impl Branches {
         lost: Members,
         contents: Option<&Contents<'_>>,
     ) -> Result<Remains, BranchError> {
+        if let Some(fork) = self.mirrors().fork_of(timeline) {
+            return Err(BranchError::Unknowable { why: fork.to_string() });
+        }
         let assignment = assignment_of(branch).map_err(|why| BranchError::Unknowable { why })?;
         let is_left = |node: &NodeId| !lost.has(*node) && self.pool().address(*node).is_some();
         let members: Members = assignment.membership.ids().filter(is_left).collect();

@@ -62,6 +62,7 @@ impl Branches {
             && !may_subscribe(&timeline).await
         {
             let end = report.end.lsn;
+            self.mirrors().accept_end(&timeline);
             self.record(branch, mover::forced(&assignment_of(branch)?, survivor, remains.others, remains.term)).await?;
             warn!("branch '{name}' ({id}) has lost its majority, and goes on with the WAL of safekeeper {survivor}, up to {end}");
             return Ok(());

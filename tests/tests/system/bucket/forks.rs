@@ -2,11 +2,12 @@
 
 use super::{MINUTE, Outside, assert_says, exits, starting, up, wait_for_problem, wait_uploaded};
 use ironpage_tests::stock::must;
-use ironpage_tests::{Cluster, eventually};
+use ironpage_tests::{Cluster, Outcome, eventually, wait_until};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 const OUTDATED: &str = "a majority of their disks are outdated copies";
 const UP: [&str; 3] = ["up", "--detach", "--no-restart"];
@@ -17,6 +18,11 @@ fn copy(from: impl AsRef<Path>, to: impl AsRef<Path>) {
 
 fn keeper(cluster: &Cluster, id: u64) -> PathBuf {
     cluster.dir.join(format!("safekeeper-{id}"))
+}
+
+/// Without this file, the pageserver's disk is like a copy from before the last commits.
+fn noted_commits(cluster: &Cluster) -> PathBuf {
+    cluster.dir.join("pageserver-1/commits.1")
 }
 
 fn write(cluster: &Cluster, history: &str, rows: u32) {
@@ -33,6 +39,19 @@ fn crash(cluster: &Cluster) {
     cluster.must(&["down"]);
 }
 
+/// Stops the cluster, and copies its safekeepers' directories. The result puts the copies back.
+fn copy_safekeepers(cluster: &Cluster) -> impl FnOnce() + use<> {
+    cluster.must(&["down"]);
+    let dirs = [1, 2, 3].map(|id| keeper(cluster, id));
+    dirs.iter().for_each(|dir| copy(dir, dir.with_extension("snapshot")));
+    move || {
+        for dir in dirs {
+            fs::remove_dir_all(&dir).unwrap();
+            fs::rename(dir.with_extension("snapshot"), dir).unwrap();
+        }
+    }
+}
+
 /// A stopped cluster whose safekeepers lack the rows of the history `old`, and what `also` has done after those.
 fn with_outdated_safekeepers(name: &str, also: impl Fn(&Cluster)) -> (Cluster, Outside) {
     let cluster = Cluster::prepare(name);
@@ -40,19 +59,18 @@ fn with_outdated_safekeepers(name: &str, also: impl Fn(&Cluster)) -> (Cluster, O
     up(&cluster, &bucket.arguments());
     cluster.sql("create table t(history text)");
     write(&cluster, "both", 1);
-    cluster.must(&["down"]);
-    let snapshot = |id| keeper(&cluster, id).with_extension("snapshot");
-    (1..=3).for_each(|id| copy(keeper(&cluster, id), snapshot(id)));
+    let put_back = copy_safekeepers(&cluster);
     cluster.start();
     write(&cluster, "old", 5000);
     also(&cluster);
     cluster.must(&["endpoint", "stop", "main"]);
     wait_uploaded(&cluster);
+    let end = cluster.status().processes.iter().filter_map(|it| it.counters.get("flush_lsn:main").copied()).max().unwrap();
+    wait_until("the pageserver has noted the commits", MINUTE, || {
+        fs::read_to_string(noted_commits(&cluster)).is_ok_and(|text| text.contains(&format!(" {end}\n")))
+    });
     crash(&cluster);
-    for id in 1..=3 {
-        fs::remove_dir_all(keeper(&cluster, id)).unwrap();
-        fs::rename(snapshot(id), keeper(&cluster, id)).unwrap();
-    }
+    put_back();
     (cluster, bucket)
 }
 
@@ -84,6 +102,7 @@ fn histories_in_a_copy_of(bucket: &Outside, name: &str, is_known_to_lack_commits
 /// The longer history is also flushed, and outlasts a restart.
 fn keeps_both_histories(name: &str, is_longer: bool) {
     let (cluster, bucket) = with_outdated_safekeepers(name, |_| ());
+    fs::remove_file(noted_commits(&cluster)).unwrap();
     let before = objects(&bucket, "");
     while_away(&bucket, || {
         cluster.must(&UP);
@@ -97,8 +116,13 @@ fn keeps_both_histories(name: &str, is_longer: bool) {
     let problem = "branch 'main' has two histories";
     wait_for_problem(&cluster, problem);
     cluster.must(&["branch", "create", "kid"]);
+    wait_for_problem(&cluster, "First delete those of 'kid' that");
     assert_says(&exits(1, cluster.command(&["scrub"])).concat(), problem);
     let status = cluster.must(&["status"]);
+    cluster.must(&["down"]);
+    cluster.start();
+    assert_eq!(histories(&cluster), "both new");
+    wait_for_problem(&cluster, problem);
     cluster.must(&["down"]);
     assert!(objects(&bucket, "") == before, "the bucket has changed");
     assert_eq!(histories_in_a_copy_of(&bucket, &format!("{name}-old"), is_longer), "both old");
@@ -114,6 +138,21 @@ fn keeps_both_histories(name: &str, is_longer: bool) {
 }
 
 #[test]
+fn nothing_starts_on_outdated_safekeepers_while_the_bucket_is_away() {
+    let (cluster, bucket) = with_outdated_safekeepers("fork-noted", |_| ());
+    while_away(&bucket, || {
+        for _ in 0..2 {
+            cluster.ironpage(&UP);
+            assert_says(&cluster.must_fail(1, &["endpoint", "start", "main"]), OUTDATED);
+            assert_says(&cluster.must_fail(1, &["branch", "create", "kid"]), OUTDATED);
+            // The pageserver rewrites its file meanwhile.
+            std::thread::sleep(Duration::from_secs(3));
+            crash(&cluster);
+        }
+    });
+}
+
+#[test]
 fn a_shorter_second_history_is_reported_and_stays_out_of_the_bucket() {
     keeps_both_histories("fork-short", false);
 }
@@ -124,8 +163,33 @@ fn a_longer_second_history_is_found_also_after_a_restart() {
 }
 
 #[test]
+fn finds_two_histories_that_end_with_the_same_records() {
+    let cluster = Cluster::prepare("fork-alike");
+    let bucket = Outside::of(&cluster);
+    up(&cluster, &bucket.arguments());
+    cluster.sql("create table t(history text) with (autovacuum_enabled = off)");
+    let put_back = copy_safekeepers(&cluster);
+    let job = |history| {
+        cluster.start();
+        write(&cluster, history, 1);
+        let mut session = cluster.session();
+        let bulk = "begin; insert into t select repeat('x', 1000) from generate_series(1, 20000)";
+        assert!(matches!(session.run(bulk, MINUTE), Outcome::Success(_)));
+        session
+    };
+    let _open = job("old");
+    wait_until("a whole segment is uploaded", MINUTE, || objects(&bucket, "/wal/").values().any(|it| it.len() == 16 << 20));
+    crash(&cluster);
+    put_back();
+    let _ = fs::remove_file(noted_commits(&cluster));
+    while_away(&bucket, || assert!(matches!(job("new").run("commit", MINUTE), Outcome::Success(_))));
+    wait_for_problem(&cluster, "branch 'main' has two histories");
+}
+
+#[test]
 fn wal_objects_that_are_cut_short_still_expose_outdated_safekeepers() {
     let (cluster, bucket) = with_outdated_safekeepers("fork-cut", |_| ());
+    fs::remove_file(noted_commits(&cluster)).unwrap();
     for (path, bytes) in objects(&bucket, "/wal/") {
         fs::write(path, &bytes[..bytes.len() - 1]).unwrap();
     }
@@ -134,11 +198,13 @@ fn wal_objects_that_are_cut_short_still_expose_outdated_safekeepers() {
     assert_says(&cluster.must_fail(1, &["endpoint", "start", "main"]), OUTDATED);
     let refusal = cluster.must_fail(1, &["branch", "create", "kid"]);
     assert!(refusal.contains(OUTDATED) && !refusal.contains("try again"), "{refusal}");
+    while_away(&bucket, || assert_says(&cluster.must_fail(1, &["endpoint", "start", "main"]), OUTDATED));
 }
 
 #[test]
 fn no_primary_overwrites_the_wal_that_a_child_reads_while_the_bucket_is_away() {
     let (cluster, bucket) = with_outdated_safekeepers("fork-child", |cluster| drop(cluster.must(&["branch", "create", "kid"])));
+    fs::write(noted_commits(&cluster), "damaged").unwrap();
     while_away(&bucket, || {
         cluster.ironpage(&UP);
         assert_says(&cluster.must_fail(1, &["endpoint", "start", "main"]), OUTDATED);
