@@ -100,7 +100,7 @@ fn decode(bytes: &[u8]) -> Option<BTreeSet<Committed>> {
 mod tests {
     use super::*;
 
-    const RELEASED: &[u8] = include_bytes!("../../../tests/released/commits-2027-01-05.txt");
+    const RELEASED: &[u8] = include_bytes!("../../../tests/released/commits-2027-01-05.1");
 
     #[test]
     fn reads_the_released_format_and_refuses_any_damage() {

@@ -170,6 +170,7 @@ impl BranchError {
                 TimelineError::Unavailable { .. }
                 | TimelineError::WalGone { .. }
                 | TimelineError::Forgotten { .. }
+                | TimelineError::TwoHistories { .. }
                 | TimelineError::Busy { .. }
                 | TimelineError::Wait(_) => Refusal::Unavailable,
                 TimelineError::Head(HeadError::Ancestor(_)) | TimelineError::Store(StoreError::Delayed { .. }) => {

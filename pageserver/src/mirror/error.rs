@@ -38,7 +38,7 @@ pub enum MirrorError {
     )]
     Contested,
     #[error(
-        "the pageserver's directory is older than what {holder} of the tenant, so nothing is uploaded or deleted. Stop the pageserver and move its directory away: it then recovers from the bucket. If the safekeepers' directories are old too, use `ironpage restore`"
+        "the pageserver's directory is older than what {holder} of the tenant, so nothing is uploaded or deleted. If the safekeepers' directories are current, stop the pageserver and move its directory away: it then recovers from the bucket. If they are old copies too, move nothing: `ironpage restore` gives the bucket's commits without those made since the copies were put back, and `ironpage up --bucket NEW --abandon-bucket` keeps only the latter"
     )]
     Outdated { holder: &'static str },
     #[error(

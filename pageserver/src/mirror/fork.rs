@@ -4,32 +4,25 @@
 //! pageserver, it writes other WAL at LSNs that the bucket has. Uploads would then mix two histories, and overwrite the only copy of
 //! the first (docs/decisions/0031). The check needs no file, so it also holds after a restart of the pageserver.
 
+use super::compared_wal::{Compared, compare_wal};
 use super::contents::Contents;
 use super::publish::Inherited;
 use super::tenant::Mirror;
-use super::verified_wal::first_record_end;
 use super::{MirrorError, Mirrors, REQUESTS_MAX, in_parallel};
 use crate::branches::Branches;
 use crate::metadata::BranchRecord;
-use crate::receiver::{Origin, Position, WalSource, positions};
+use crate::receiver::{Position, positions};
 use crate::timeline::{Timeline, TimelineError};
-use ironpage_bucket::{Error, Failure};
 use ironpage_daemon::cli::Address;
-use ironpage_io::cores::on_helper;
 use ironpage_io::sync::Permits;
 use ironpage_io::time::timeout;
 use ironpage_layout::bucket::{Item, WalPiece};
-use ironpage_layout::crc::crc32c;
-use ironpage_layout::postgres::wal::{Next, Verify, WalStream};
 use ironpage_layout::{Lsn, TimelineId};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// So much more is read from the safekeepers, because their records may end elsewhere.
-const OVERHANG: u64 = 256 << 10;
 const LOOK_MAX: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -65,14 +58,6 @@ struct Unchecked {
     /// No difference was found up to here.
     compared: Cell<Lsn>,
     turn: Permits,
-}
-
-/// A record with a good CRC.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Seen {
-    start: Lsn,
-    end: Lsn,
-    crc: u32,
 }
 
 impl Forks {
@@ -217,46 +202,14 @@ impl Mirror {
             let wal = piece.begin.max(first)..piece.end.min(head);
             if piece.end > unchecked.compared.get() && wal.start < wal.end.min(fork.get()) {
                 let _permit = self.shared.comparisons.take().await;
-                let found = self.fork_in(timeline, &members, *piece, wal, head).await?;
-                fork.update(|fork| fork.min(found.unwrap_or(Lsn::MAX)));
+                if let Compared::OtherAt(at) = compare_wal(self.bucket(), timeline, (&members, head), *piece, wal).await? {
+                    fork.update(|fork| fork.min(at));
+                }
             }
             Ok::<_, MirrorError>(())
         };
         in_parallel(&unchecked.pieces, REQUESTS_MAX, compare).await?;
         Ok(Some(fork.get()).filter(|lsn| *lsn != Lsn::MAX))
-    }
-
-    /// The same for a part of one object.
-    async fn fork_in(
-        &self,
-        timeline: &Timeline,
-        members: &[Address],
-        piece: WalPiece,
-        wal: Range<Lsn>,
-        head: Lsn,
-    ) -> Result<Option<Lsn>, MirrorError> {
-        let key = Item::Wal(timeline.id(), piece).key(self.tenant);
-        let theirs = match self.bucket().get_range(&key, wal.start.since(piece.begin)..wal.end.since(piece.begin)).await {
-            Ok(Some(bytes)) => bytes,
-            Err(error @ Error { failure: Failure::Passing(_), .. }) => return Err(error.into()),
-            // An object that cannot be read must not end all uploads, because the safekeepers can replace it.
-            Ok(None) | Err(_) => return Ok(None),
-        };
-        let (origin, members) = (Origin::of(timeline), members.to_vec());
-        let compare = async move || {
-            let around = wal.start.page_start().max(origin.start_lsn)..head.min(wal.end + OVERHANG);
-            let mut source = WalSource::of(origin.into(), &members, head).with_archive_below(Lsn::INVALID);
-            let ours = match source.read_range(around.clone()).await {
-                // They delete only WAL before the bucket's layers.
-                Err(_) if source.is_trimmed() => return Ok(None),
-                read => read?,
-            };
-            if ours[wal.start.since(around.start) as usize..].starts_with(&theirs) {
-                return Ok(None);
-            }
-            Ok(first_difference(&records(around.start, &ours), &records(wal.start, &theirs)))
-        };
-        on_helper(compare).await.map_err(MirrorError::Wal)
     }
 }
 
@@ -265,45 +218,4 @@ async fn has_term_since(timeline: &Timeline, (members, majority): (&[Address], u
     let start_of = |position| if let Position::At(at) = position { Some(at.term_start) } else { None };
     let starts = Vec::from_iter(positions(members, majority, &timeline.hello()).await.into_iter().filter_map(start_of));
     starts.len() < majority || starts.iter().any(|start| *start >= lsn)
-}
-
-/// The whole records in `bytes`, up to the first damage. `begin` is the start of a page or the end of a record.
-fn records(begin: Lsn, bytes: &[u8]) -> Vec<Seen> {
-    let first = if begin.page_offset() == 0 { first_record_end(begin, bytes).ok().flatten() } else { Some(begin) };
-    let Some(mut stream) = first.map(|first| WalStream::new(first, Verify::Crc)) else { return Vec::new() };
-    let (rest, mut seen) = (bytes.get(stream.position().since(begin) as usize..).unwrap_or_default(), Vec::new());
-    if stream.position() >= begin && stream.feed(stream.position(), rest).is_ok() {
-        while let Ok(Next::Record(record)) = stream.next_record() {
-            seen.push(Seen { start: record.start, end: record.end, crc: crc32c(record.bytes) });
-        }
-    }
-    seen
-}
-
-/// Where the two have different intact records. Other differences, such as in the padding between records, are only damage.
-fn first_difference(ours: &[Seen], theirs: &[Seen]) -> Option<Lsn> {
-    let differs = |their: &&Seen| {
-        ours.get(ours.partition_point(|our| our.end <= their.start)).is_some_and(|our| our.start < their.end && our != *their)
-    };
-    theirs.iter().find(differs).map(|their| their.start)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn seen(records: &[(u64, u64, u32)]) -> Vec<Seen> {
-        records.iter().map(|&(start, end, crc)| Seen { start: Lsn(start), end: Lsn(end), crc }).collect()
-    }
-
-    #[test]
-    fn only_different_records_at_one_place_are_another_history() {
-        let ours = seen(&[(100, 200, 1), (200, 300, 2), (300, 400, 3)]);
-        assert_eq!(first_difference(&ours, &seen(&[(40, 100, 9), (100, 200, 1)])), None);
-        assert_eq!(first_difference(&ours, &seen(&[(300, 400, 3), (400, 500, 4)])), None);
-        assert_eq!(first_difference(&ours, &seen(&[(100, 200, 1), (200, 300, 7)])), Some(Lsn(200)));
-        assert_eq!(first_difference(&ours, &seen(&[(392, 500, 3)])), Some(Lsn(392)));
-        assert_eq!(first_difference(&ours, &seen(&[(40, 100, 9), (400, 500, 4)])), None);
-        assert_eq!(first_difference(&[], &ours), None);
-    }
 }

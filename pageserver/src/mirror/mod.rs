@@ -11,6 +11,7 @@
 pub(crate) mod attachment;
 mod audit;
 mod bundles;
+pub(crate) mod compared_wal;
 mod config;
 pub(crate) mod contents;
 mod deletion;

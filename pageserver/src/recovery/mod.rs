@@ -9,6 +9,7 @@
 
 mod bundles;
 mod files;
+mod fork;
 mod manifests;
 mod rebuild;
 mod restore;

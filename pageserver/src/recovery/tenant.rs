@@ -27,6 +27,8 @@ struct Source<'a> {
     contents: &'a Contents<'a>,
     metadata: Inventory,
     generation: Generation,
+    /// Whether a cluster map has placed the tenant here. A failover has no time to compare WAL.
+    is_placed: bool,
 }
 
 /// The result of one try.
@@ -52,6 +54,10 @@ impl Attempt<'_> {
         let (bucket, mut name) = (&self.bucket.bucket, tenant.to_string());
         bucket.forget_keys(tenant);
         let result = self.try_tenant((tenant, placement), newest, (loss, &mut name)).await;
+        if let Err(RecoveryError::Timeline(fork @ TimelineError::TwoHistories { .. })) = &result {
+            remove_files(&self.config.dir, tenant).await?;
+            return Ok(Err(Unrecovered { id: tenant, name, reasons: vec![fork.to_string()], lacks_key: false }));
+        }
         match bucket.lacking_key(tenant).filter(|_| placement.is_none() && !matches!(result, Ok(Ok(_)))) {
             None => result,
             Some(why) => {
@@ -95,7 +101,7 @@ impl Attempt<'_> {
         let (name, Built { mut recovered, mut losses, .. }) =
             match all.into_iter().flatten().max_by_key(|metadata| metadata.version) {
                 Some(metadata) => {
-                    let source = Source { contents: &contents, metadata, generation };
+                    let source = Source { contents: &contents, metadata, generation, is_placed: placement.is_some() };
                     match source.metadata.records.first() {
                         Some(Record::Tenant(record)) => {
                             self.bucket.bucket.open_keys(tenant).await?;
@@ -179,7 +185,7 @@ impl Attempt<'_> {
         record: &TenantRecord,
         (loss, suspicions): (Loss, &mut Suspicions),
     ) -> Result<Option<Built>, RecoveryError> {
-        let Source { contents, metadata, generation } = source;
+        let Source { contents, metadata, generation, is_placed } = source;
         let (dir, first_sequence) = (self.config.dir.join(record.id.to_string()), generation.first_sequence());
         let findings = files::lay_down(contents, &metadata.records, (&dir, first_sequence), (loss, suspicions)).await?;
         let config =
@@ -192,7 +198,10 @@ impl Attempt<'_> {
             (_, old) if old.epoch < self.bucket.owner.epoch => {
                 rebuild.restore(old, self.heartbeats.get(&old.epoch), &mut report).await
             }
-            _ => rebuild.complete(&self.pool.addresses()).await,
+            _ => {
+                let checked = if *is_placed { Ok(()) } else { Box::pin(rebuild.refuse_forks(self.pool)).await };
+                if checked.is_ok() { rebuild.complete(&self.pool.addresses()).await } else { checked }
+            }
         };
         let is_setback =
             result.as_ref().err().and_then(owner_of_lost_layer).is_some_and(|owner| suspicions.raise(owner, rebuild.reader));

@@ -86,9 +86,10 @@ impl From<TimelineError> for Failure {
             TimelineError::OutOfRange { .. } | TimelineError::Store(StoreError::Collected { .. }) => ErrorCode::OutOfRange,
             TimelineError::HasChildren { .. } => ErrorCode::Refused,
             TimelineError::Damaged { .. } => ErrorCode::Corrupt,
-            TimelineError::Unavailable { .. } | TimelineError::WalGone { .. } | TimelineError::Forgotten { .. } => {
-                ErrorCode::Unavailable
-            }
+            TimelineError::Unavailable { .. }
+            | TimelineError::WalGone { .. }
+            | TimelineError::Forgotten { .. }
+            | TimelineError::TwoHistories { .. } => ErrorCode::Unavailable,
             TimelineError::PostgresVersion { .. } | TimelineError::NoWorker(_) => ErrorCode::Unsupported,
             TimelineError::StartLsn { .. } | TimelineError::Incomplete { .. } | TimelineError::Item { .. } => ErrorCode::Protocol,
             TimelineError::Import(_) => ErrorCode::Refused,

@@ -131,6 +131,13 @@ pub enum TimelineError {
     WalGone { timeline: TimelineId, why: String },
     #[error("timeline {timeline}: {why}")]
     Forgotten { timeline: TimelineId, why: Forgotten },
+    #[error(
+        "branch '{branch}' has two histories: the bucket's layers have other commits at {at} than the safekeepers, whose disks were \
+         outdated copies. A recovery would mix the two, so --accept-loss does not help. To keep the safekeepers' history, run `ironpage \
+         down`, put the pageserver's former directory back, and run `ironpage up --bucket NEW --abandon-bucket`. To keep the \
+         bucket's, use `ironpage restore`"
+    )]
+    TwoHistories { branch: String, at: Lsn },
     #[error("the import says that it sent {sent} items, but {received} arrived")]
     Incomplete { sent: u64, received: u64 },
     #[error("item {item} of the import: {why}")]

@@ -61,7 +61,7 @@ impl Branches {
                     id: branch.timeline,
                     kept_lsn,
                     last_commit_us: last_commit.map(to_unix_us),
-                    known_lsn: remains.known.max(kept_lsn),
+                    known_lsn: remains.known.max(kept_lsn).max(timeline.known_commits()),
                     term: remains.term.0,
                     survivor: remains.survivor.map(|(node, _)| node.0),
                     silent: remains.silent.iter().map(|node| node.0).collect(),

@@ -1,6 +1,7 @@
 //! The bucket has commits that the safekeepers have forgotten, because all their disks were put back from copies.
 
-use super::{MINUTE, Outside, assert_says, exits, starting, up, wait_for_problem, wait_uploaded};
+use super::{MINUTE, Outside, assert_says, exits, starting, up, wait_confirmed, wait_for_problem, wait_uploaded};
+use crate::collection::flush_early;
 use ironpage_tests::stock::must;
 use ironpage_tests::{Cluster, Outcome, eventually, wait_until};
 use std::collections::BTreeMap;
@@ -150,6 +151,10 @@ fn nothing_starts_on_outdated_safekeepers_while_the_bucket_is_away() {
             crash(&cluster);
         }
     });
+    (1..=3).for_each(|id| fs::remove_dir_all(keeper(&cluster, id)).unwrap());
+    objects(&bucket, "/wal/").keys().for_each(|path| fs::remove_file(path).unwrap());
+    cluster.must_fail(1, &UP);
+    wait_until("the status names the loss", MINUTE, || cluster.must(&["status"]).contains("certainly lost"));
 }
 
 #[test]
@@ -184,6 +189,50 @@ fn finds_two_histories_that_end_with_the_same_records() {
     let _ = fs::remove_file(noted_commits(&cluster));
     while_away(&bucket, || assert!(matches!(job("new").run("commit", MINUTE), Outcome::Success(_))));
     wait_for_problem(&cluster, "branch 'main' has two histories");
+}
+
+#[test]
+fn a_recovery_does_not_put_the_layers_of_one_history_under_the_wal_of_another() {
+    let cluster = Cluster::prepare("fork-layers");
+    let (bucket, pageserver) = (Outside::of(&cluster), cluster.dir.join("pageserver-1"));
+    let aside = pageserver.with_extension("aside");
+    up(&cluster, &bucket.arguments());
+    cluster.sql("create table t(history text)");
+    let put_back = copy_safekeepers(&cluster);
+    copy(&pageserver, &aside);
+    cluster.start();
+    let (flushing, layers) = (flush_early(&cluster), || objects(&bucket, "/layers/").len());
+    let before = layers();
+    write(&cluster, "old", 400_000);
+    wait_until("a layer is uploaded", MINUTE, || layers() > before);
+    drop(flushing);
+    cluster.start();
+    wait_confirmed(&cluster);
+    cluster.must(&["down"]);
+    put_back();
+    let take_the_copy = || {
+        fs::remove_dir_all(&pageserver).unwrap();
+        fs::rename(&aside, &pageserver).unwrap();
+    };
+    take_the_copy();
+    while_away(&bucket, || {
+        cluster.start();
+        write(&cluster, "new", 5000);
+    });
+    wait_for_problem(&cluster, "If they are old copies too, move nothing");
+    cluster.must(&["down"]);
+
+    fs::rename(&pageserver, &aside).unwrap();
+    let problem = "branch 'main' has two histories";
+    assert_says(&cluster.must_fail(1, &UP), problem);
+    assert_says(&cluster.must_fail(1, &["tenant", "recover", "main", "--accept-loss"]), problem);
+    cluster.must(&["down"]);
+    assert_eq!(histories_in_a_copy_of(&bucket, "fork-layers-old", false), "old");
+    take_the_copy();
+    let new = Outside(format!("{}-new", bucket.0));
+    up(&cluster, &["--bucket", &new.0, "--abandon-bucket"]);
+    assert_eq!(histories(&cluster), "new");
+    wait_uploaded(&cluster);
 }
 
 #[test]
