@@ -45,6 +45,8 @@ fn run_guide(platform: &Platform, dir: &Path, source: &str, target: &str) -> u32
         copied.unwrap();
     });
     assert_eq!(platform.sql(target, SUMMARY), platform.sql(source, SUMMARY));
+    // A sequence that was restarted has no last value in pg_sequences.
+    assert_eq!(platform.sql(target, r#"select last_value, is_called from "it's 100%""#), "5000|f");
     platform.sql(target, WRITE);
     run(clean_up);
     assert_eq!(platform.sql(source, "select count(*) from pg_replication_slots where plugin is not null"), "0");
@@ -65,6 +67,7 @@ fn the_guide_moves_a_database_into_a_project_and_out_again() {
     stock
         .sql_in("old", "create table orders(id bigserial primary key, note text); create table totals as select 20000 as orders");
     stock.sql_in("old", "insert into orders(note) select md5(g::text) from generate_series(1, 20000) g");
+    stock.sql_in("old", r#"create sequence "it's 100%"; alter sequence "it's 100%" restart with 5000"#);
     let [old, new] = ["old", "new"].map(|database| format!("postgres://postgres:secret@127.0.0.1:{port}/{database}"));
 
     let project = platform.project("moved in and out");
