@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 const OUTDATED: &str = "a majority of their disks are outdated copies";
 const UP: [&str; 3] = ["up", "--detach", "--no-restart"];
@@ -24,6 +23,14 @@ fn keeper(cluster: &Cluster, id: u64) -> PathBuf {
 /// Without this file, the pageserver's disk is like a copy from before the last commits.
 fn noted_commits(cluster: &Cluster) -> PathBuf {
     cluster.dir.join("pageserver-1/commits.1")
+}
+
+fn with_a_table(name: &str) -> (Cluster, Outside) {
+    let cluster = Cluster::prepare(name);
+    let bucket = Outside::of(&cluster);
+    up(&cluster, &bucket.arguments());
+    cluster.sql("create table t(history text)");
+    (cluster, bucket)
 }
 
 fn write(cluster: &Cluster, history: &str, rows: u32) {
@@ -55,10 +62,7 @@ fn copy_safekeepers(cluster: &Cluster) -> impl FnOnce() + use<> {
 
 /// A stopped cluster whose safekeepers lack the rows of the history `old`, and what `also` has done after those.
 fn with_outdated_safekeepers(name: &str, also: impl Fn(&Cluster)) -> (Cluster, Outside) {
-    let cluster = Cluster::prepare(name);
-    let bucket = Outside::of(&cluster);
-    up(&cluster, &bucket.arguments());
-    cluster.sql("create table t(history text)");
+    let (cluster, bucket) = with_a_table(name);
     write(&cluster, "both", 1);
     let put_back = copy_safekeepers(&cluster);
     cluster.start();
@@ -141,13 +145,14 @@ fn keeps_both_histories(name: &str, is_longer: bool) {
 #[test]
 fn nothing_starts_on_outdated_safekeepers_while_the_bucket_is_away() {
     let (cluster, bucket) = with_outdated_safekeepers("fork-noted", |_| ());
+    let last_written = || fs::metadata(noted_commits(&cluster)).unwrap().modified().unwrap();
     while_away(&bucket, || {
         for _ in 0..2 {
+            let before = last_written();
             cluster.ironpage(&UP);
             assert_says(&cluster.must_fail(1, &["endpoint", "start", "main"]), OUTDATED);
             assert_says(&cluster.must_fail(1, &["branch", "create", "kid"]), OUTDATED);
-            // The pageserver rewrites its file meanwhile.
-            std::thread::sleep(Duration::from_secs(3));
+            wait_until("the new pageserver has rewritten its file", MINUTE, || last_written() != before);
             crash(&cluster);
         }
     });
@@ -193,11 +198,9 @@ fn finds_two_histories_that_end_with_the_same_records() {
 
 #[test]
 fn a_recovery_does_not_put_the_layers_of_one_history_under_the_wal_of_another() {
-    let cluster = Cluster::prepare("fork-layers");
-    let (bucket, pageserver) = (Outside::of(&cluster), cluster.dir.join("pageserver-1"));
+    let (cluster, bucket) = with_a_table("fork-layers");
+    let pageserver = cluster.dir.join("pageserver-1");
     let aside = pageserver.with_extension("aside");
-    up(&cluster, &bucket.arguments());
-    cluster.sql("create table t(history text)");
     let put_back = copy_safekeepers(&cluster);
     copy(&pageserver, &aside);
     cluster.start();
@@ -262,10 +265,7 @@ fn no_primary_overwrites_the_wal_that_a_child_reads_while_the_bucket_is_away() {
 
 #[test]
 fn damage_in_the_newest_wal_object_is_no_second_history() {
-    let cluster = Cluster::prepare("fork-damage");
-    let bucket = Outside::of(&cluster);
-    up(&cluster, &bucket.arguments());
-    cluster.sql("create table t(history text)");
+    let (cluster, bucket) = with_a_table("fork-damage");
     write(&cluster, "old", 5000);
     wait_uploaded(&cluster);
     crash(&cluster);
