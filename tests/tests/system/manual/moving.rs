@@ -3,7 +3,7 @@
 use super::read;
 use crate::logical::{LOGICAL, readable_by, subscriber};
 use ironpage_tests::stock::must;
-use ironpage_tests::{Platform, postgres, wait_until};
+use ironpage_tests::{Outcome, Platform, postgres, wait_until};
 use serde_json::json;
 use std::path::Path;
 use std::process::Command;
@@ -13,44 +13,97 @@ use std::time::{Duration, Instant};
 const PAGE: &str = "docs/guides/move-a-database.md";
 const WRITE: &str = "insert into orders(note) values ('new'); update totals set orders = orders + 1";
 const SUMMARY: &str = "select count(*), (table totals), md5(string_agg(id || note, '' order by id)) from orders";
+const HIDING: &str = "create table hidden(id int primary key); insert into hidden select generate_series(1, 100);
+    alter table hidden enable row level security, force row level security; create policy few on hidden using (id <= 10)";
+const MINUTE: Duration = Duration::from_secs(60);
 
-/// Returns the number of commits that the application has made on the source.
-fn run_guide(platform: &Platform, dir: &Path, source: &str, target: &str) -> u32 {
-    let page = read(PAGE);
-    let blocks = Vec::from_iter(page.split("```").filter_map(|block| block.strip_prefix("sh\n")));
-    let [check, copy, switch, clean_up] = blocks.try_into().unwrap();
-    let run = |block: &str| {
+/// The guide's blocks, in their order.
+#[derive(Clone, Copy)]
+enum Step {
+    Copy,
+    Switch,
+    CleanUp,
+    Undo,
+}
+
+struct Move<'a> {
+    platform: &'a Platform,
+    dir: &'a Path,
+    source: &'a str,
+    target: &'a str,
+}
+
+impl Move<'_> {
+    /// The shell goes on after errors, as a reader's does.
+    fn shell(&self, step: Step) -> Command {
+        let page = read(PAGE);
+        let block = page.split("```").filter_map(|block| block.strip_prefix("sh\n")).nth(step as usize).unwrap();
         let mut shell = Command::new("timeout");
+        shell.args(["120", "bash", "-c", block]).current_dir(self.dir).envs([("SOURCE", self.source), ("TARGET", self.target)]);
+        shell.env("PATH", format!("{}:/usr/bin:/bin", postgres::bindir().display()));
         shell
-            .args(["120", "bash", "-eo", "pipefail", "-c", block])
-            .current_dir(dir)
-            .envs([("SOURCE", source), ("TARGET", target)]);
-        must(shell.env("PATH", format!("{}:/usr/bin:/bin", postgres::bindir().display())))
-    };
-    assert_eq!(run(check), "totals");
-    platform.sql(source, "alter table totals replica identity full");
-    let commits = AtomicU32::new(0);
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while platform.try_sql(source, WRITE).is_ok() {
-                commits.fetch_add(1, Relaxed);
+    }
+
+    fn run(&self, step: Step) -> String {
+        must(&mut self.shell(step))
+    }
+
+    fn refuses(&self, step: Step, reason: &str) {
+        let output = self.shell(step).output().unwrap();
+        let is_refused = !output.status.success() && output.stdout.is_empty();
+        assert!(is_refused && String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
+        assert_eq!(self.platform.sql(self.source, "show transaction_read_only"), "off");
+    }
+
+    fn refuses_an_incomplete_target(&self) {
+        let sql = |sql| self.platform.sql(self.source, sql);
+        sql("create table late(id int primary key)");
+        self.refuses(Step::Switch, "the target has not copied all tables");
+        sql("drop table late");
+        sql("begin; insert into hidden values (0); prepare transaction 'open'");
+        self.refuses(Step::Switch, "finish the prepared transactions first");
+        sql("rollback prepared 'open'");
+    }
+
+    /// Returns the number of commits that the application has made on the source, which it reaches at `address`.
+    fn beside_an_application(&self, address: &str) -> u32 {
+        let Move { platform, source, target, .. } = *self;
+        self.refuses(Step::Copy, "totals has no primary key");
+        platform.sql(source, "alter table totals replica identity full");
+        self.refuses(Step::Switch, "the target does not follow");
+        let (commits, mut idle) = (AtomicU32::new(0), platform.session(address));
+        idle.must("select 1");
+        // Some drivers begin each transaction like this, so a read-only default does not stop them.
+        let write = format!("begin read write; {WRITE}; commit");
+        std::thread::scope(|scope| {
+            let steps = scope.spawn(|| {
+                self.run(Step::Copy);
+                self.refuses_an_incomplete_target();
+                let before = commits.load(Relaxed);
+                wait_until("the application goes on", MINUTE, || commits.load(Relaxed) > before + 3);
+                let began = Instant::now();
+                assert_eq!(self.run(Step::Switch), "The target has everything.");
+                println!("moving a database: a pause of {:.1} s", began.elapsed().as_secs_f32());
+            });
+            while !steps.is_finished() {
+                commits.fetch_add(platform.try_sql(address, &write).is_ok().into(), Relaxed);
             }
         });
-        let copied = std::panic::catch_unwind(|| run(copy));
-        let before = commits.load(Relaxed);
-        wait_until("the application goes on", Duration::from_secs(60), || commits.load(Relaxed) > before + 3);
-        let began = Instant::now();
-        run(switch);
-        println!("moving a database: a pause of {:.1} s", began.elapsed().as_secs_f32());
-        copied.unwrap();
-    });
-    assert_eq!(platform.sql(target, SUMMARY), platform.sql(source, SUMMARY));
-    // A sequence that was restarted has no last value in pg_sequences.
-    assert_eq!(platform.sql(target, r#"select last_value, is_called from "it's 100%""#), "5000|f");
-    platform.sql(target, WRITE);
-    run(clean_up);
-    assert_eq!(platform.sql(source, "select count(*) from pg_replication_slots where plugin is not null"), "0");
-    commits.into_inner()
+        assert!(matches!(idle.run(WRITE, MINUTE), Outcome::Failed(_)), "a client from before the switch can write");
+        let late = platform.try_sql(address, &format!("set session_replication_role = replica; {write}")).unwrap_err();
+        assert!(late.contains("this database has moved"), "{late}");
+        self.run(Step::Switch);
+        assert_eq!(platform.sql(target, SUMMARY), platform.sql(source, SUMMARY));
+        assert_eq!(platform.sql(target, "select count(*) from hidden"), "100");
+        // A sequence that was restarted has no last value in pg_sequences.
+        assert_eq!(platform.sql(target, r#"select last_value, is_called from "it's 100%""#), "5000|f");
+        platform.sql(target, WRITE);
+        self.run(Step::CleanUp);
+        assert_eq!(platform.sql(source, "select count(*) from pg_replication_slots where plugin is not null"), "0");
+        self.run(Step::Undo);
+        platform.sql(source, WRITE);
+        commits.into_inner()
+    }
 }
 
 #[test]
@@ -58,7 +111,11 @@ fn the_guide_moves_a_database_into_a_project_and_out_again() {
     let (platform, mut stock) = (Platform::shared(), subscriber("moved-database"));
     let dir = stock.dir.parent().unwrap().to_path_buf();
     let settings = stock.dir.join("postgresql.auto.conf");
-    std::fs::write(&settings, std::fs::read_to_string(&settings).unwrap() + "wal_level = logical\n").unwrap();
+    std::fs::write(
+        &settings,
+        std::fs::read_to_string(&settings).unwrap() + "wal_level = logical\nmax_prepared_transactions = 1\n",
+    )
+    .unwrap();
     std::fs::write(stock.dir.join("pg_hba.conf"), "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\n").unwrap();
     let port = stock.start_on_loopback();
     for sql in ["alter role postgres password 'secret'", "create database old", "create database new"] {
@@ -68,16 +125,21 @@ fn the_guide_moves_a_database_into_a_project_and_out_again() {
         .sql_in("old", "create table orders(id bigserial primary key, note text); create table totals as select 20000 as orders");
     stock.sql_in("old", "insert into orders(note) select md5(g::text) from generate_series(1, 20000) g");
     stock.sql_in("old", r#"create sequence "it's 100%"; alter sequence "it's 100%" restart with 5000"#);
+    stock.sql_in("old", HIDING);
     let [old, new] = ["old", "new"].map(|database| format!("postgres://postgres:secret@127.0.0.1:{port}/{database}"));
 
     let project = platform.project("moved in and out");
     let uri = readable_by(&stock, platform, &project.uri);
-    let mut commits = run_guide(platform, &dir, &old, &uri);
+    platform.sql(&uri, "alter role current_user bypassrls");
+    let mut commits = Move { platform, dir: &dir, source: &old, target: &uri }.beside_an_application(&old);
     let change = json!({ "set": [{ "name": LOGICAL.0, "value": LOGICAL.1 }] });
     platform.must("PATCH", &format!("{}/settings", project.branch_path), &change);
     platform.suspend(&project);
-    platform.sql(&uri, "alter role current_user replication; alter table totals replica identity default");
-    commits += run_guide(platform, &dir, &uri, &new);
+    platform.sql(&uri, "alter role current_user replication nobypassrls; alter table totals replica identity default");
+    let out = Move { platform, dir: &dir, source: &uri, target: &new };
+    out.refuses(Step::Copy, "hidden hides rows from your role");
+    platform.sql(&uri, "alter role current_user bypassrls");
+    commits += out.beside_an_application(&project.pooled_uri);
     // The end of a session may leave one commit in doubt.
     let rows: u32 = stock.sql_in("new", "select count(*) - 20002 from orders").parse().unwrap();
     assert!((commits..=commits + 2).contains(&rows), "{rows} rows after {commits} commits");
