@@ -22,6 +22,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 enum Step {
     Copy,
     Switch,
+    Compare,
     CleanUp,
     Undo,
 }
@@ -55,21 +56,37 @@ impl Move<'_> {
         assert_eq!(self.platform.sql(self.source, "show transaction_read_only"), "off");
     }
 
+    fn refuses_unfit_tables(&self) {
+        let sql = |sql| self.platform.sql(self.source, sql);
+        self.refuses(Step::Copy, "totals has no key to replicate by");
+        sql("alter table totals replica identity full, add twice int generated always as (orders * 2) stored");
+        self.refuses(Step::Copy, "totals has no key to replicate by");
+        sql("alter table totals drop twice");
+        sql("create trigger again before update on totals for each row execute function suppress_redundant_updates_trigger();
+             alter table totals enable always trigger again");
+        self.refuses(Step::Copy, "totals has a trigger or rule that would fire again");
+        sql("drop trigger again on totals");
+    }
+
     fn refuses_an_incomplete_target(&self) {
         let sql = |sql| self.platform.sql(self.source, sql);
         sql("create table late(id int primary key)");
-        self.refuses(Step::Switch, "the target has not copied all tables");
+        self.refuses(Step::Switch, "the target has copied 4 of 5 tables");
         sql("drop table late");
         sql("begin; insert into hidden values (0); prepare transaction 'open'");
         self.refuses(Step::Switch, "finish the prepared transactions first");
         sql("rollback prepared 'open'");
+        let mut obstacle = self.platform.session(self.target);
+        obstacle.must("begin; lock hidden");
+        sql("update hidden set id = id");
+        self.refuses(Step::Switch, "the target is behind");
+        obstacle.must("rollback");
     }
 
     /// Returns the number of commits that the application has made on the source, which it reaches at `address`.
     fn beside_an_application(&self, address: &str) -> u32 {
         let Move { platform, source, target, .. } = *self;
-        self.refuses(Step::Copy, "totals has no primary key");
-        platform.sql(source, "alter table totals replica identity full");
+        self.refuses_unfit_tables();
         self.refuses(Step::Switch, "the target does not follow");
         let (commits, mut idle) = (AtomicU32::new(0), platform.session(address));
         idle.must("select 1");
@@ -77,12 +94,14 @@ impl Move<'_> {
         let write = format!("begin read write; {WRITE}; commit");
         std::thread::scope(|scope| {
             let steps = scope.spawn(|| {
-                self.run(Step::Copy);
+                let copied = self.shell(Step::Copy).output().unwrap();
+                let has_warned = String::from_utf8_lossy(&copied.stderr).contains("the rows of these are not copied: scratch\n");
+                assert!(copied.status.success() && has_warned, "{copied:?}");
                 self.refuses_an_incomplete_target();
                 let before = commits.load(Relaxed);
                 wait_until("the application goes on", MINUTE, || commits.load(Relaxed) > before + 3);
                 let began = Instant::now();
-                assert_eq!(self.run(Step::Switch), "The target has everything.");
+                assert_eq!(self.run(Step::Switch), "The switch is done.");
                 println!("moving a database: a pause of {:.1} s", began.elapsed().as_secs_f32());
             });
             while !steps.is_finished() {
@@ -92,12 +111,16 @@ impl Move<'_> {
         assert!(matches!(idle.run(WRITE, MINUTE), Outcome::Failed(_)), "a client from before the switch can write");
         let late = platform.try_sql(address, &format!("set session_replication_role = replica; {write}")).unwrap_err();
         assert!(late.contains("this database has moved"), "{late}");
-        self.run(Step::Switch);
+        assert_eq!(self.run(Step::Compare), "The tables are equal.");
         assert_eq!(platform.sql(target, SUMMARY), platform.sql(source, SUMMARY));
         assert_eq!(platform.sql(target, "select count(*) from hidden"), "100");
         // A sequence that was restarted has no last value in pg_sequences.
         assert_eq!(platform.sql(target, r#"select last_value, is_called from "it's 100%""#), "5000|f");
         platform.sql(target, WRITE);
+        // A second switch would set the sequences back.
+        assert!([Step::Compare, Step::Switch].iter().all(|step| !self.shell(*step).output().unwrap().status.success()));
+        // A restore of a project's branch leaves its subscription like this.
+        platform.sql(target, "alter subscription move set (slot_name = none)");
         self.run(Step::CleanUp);
         assert_eq!(platform.sql(source, "select count(*) from pg_replication_slots where plugin is not null"), "0");
         self.run(Step::Undo);
@@ -126,6 +149,7 @@ fn the_guide_moves_a_database_into_a_project_and_out_again() {
     stock.sql_in("old", "insert into orders(note) select md5(g::text) from generate_series(1, 20000) g");
     stock.sql_in("old", r#"create sequence "it's 100%"; alter sequence "it's 100%" restart with 5000"#);
     stock.sql_in("old", HIDING);
+    stock.sql_in("old", "create unlogged table scratch()");
     let [old, new] = ["old", "new"].map(|database| format!("postgres://postgres:secret@127.0.0.1:{port}/{database}"));
 
     let project = platform.project("moved in and out");
