@@ -31,8 +31,14 @@ fn the_editor_completes_explains_exports_and_keeps_its_text_and_history() {
         text(&browser.eval(&format!("{EDITOR}.querySelector('{selector}')?.innerText ?? ''"))).to_string()
     };
     for (typed, offered) in [("select * from orde", "orders"), ("select * from orders where remar", "remark")] {
-        browser.fill("Statements", typed);
-        wait_until(offered, MINUTE, || part(&mut browser, ".cm-tooltip-autocomplete").contains(offered));
+        wait_until(offered, MINUTE, || {
+            // CodeMirror parses for 20 ms after a keystroke. If a busy machine needs longer, it offers only keywords until the next one.
+            browser.fill("Statements", typed);
+            (0..20).any(|_| {
+                std::thread::sleep(Duration::from_millis(100));
+                part(&mut browser, ".cm-tooltip-autocomplete").contains(offered)
+            })
+        });
     }
     browser.key("Escape", 27, 0);
 
