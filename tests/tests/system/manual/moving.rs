@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 const PAGE: &str = "docs/guides/move-a-database.md";
 const WRITE: &str = "insert into orders(note) values ('new'); update totals set orders = orders + 1";
-const SUMMARY: &str = "select count(*), (table totals), md5(string_agg(id || note, '' order by id)) from orders";
+const SUMMARY: &str =
+    "select count(*), (table totals), md5(convert_to(string_agg(id || note, '' order by id), 'UTF8')) from orders";
 const HIDING: &str = "create table hidden(id int primary key); insert into hidden select generate_series(1, 100);
     alter table hidden enable row level security, force row level security; create policy few on hidden using (id <= 10)";
 const MINUTE: Duration = Duration::from_secs(60);
@@ -57,15 +58,21 @@ impl Move<'_> {
     }
 
     fn refuses_unfit_tables(&self) {
-        let sql = |sql| self.platform.sql(self.source, sql);
+        let sql = |sql: &str| self.platform.sql(self.source, sql);
         self.refuses(Step::Copy, "totals has no key to replicate by");
-        sql("alter table totals replica identity full, add twice int generated always as (orders * 2) stored");
-        self.refuses(Step::Copy, "totals has no key to replicate by");
+        for change in ["replica identity full", "add primary key (orders), add twice int generated always as (orders * 2) stored"]
+        {
+            sql(&format!("alter table totals {change}"));
+            self.refuses(Step::Copy, "totals has no key to replicate by");
+        }
         sql("alter table totals drop twice");
         sql("create trigger again before update on totals for each row execute function suppress_redundant_updates_trigger();
              alter table totals enable always trigger again");
         self.refuses(Step::Copy, "totals has a trigger or rule that would fire again");
-        sql("drop trigger again on totals");
+        sql("drop trigger again on totals; create function audit() returns event_trigger language plpgsql as 'begin end';
+             create event trigger audit on ddl_command_end execute function audit()");
+        self.refuses(Step::Copy, "audit is an event trigger");
+        sql("drop function audit() cascade");
     }
 
     fn refuses_an_incomplete_target(&self) {
@@ -112,6 +119,8 @@ impl Move<'_> {
         let late = platform.try_sql(address, &format!("set session_replication_role = replica; {write}")).unwrap_err();
         assert!(late.contains("this database has moved"), "{late}");
         assert_eq!(self.run(Step::Compare), "The tables are equal.");
+        // A new table would stop the subscribers of a publication for all tables.
+        assert_eq!(platform.sql(source, "select count(*) from pg_tables where schemaname = 'ironpage_move'"), "0");
         assert_eq!(platform.sql(target, SUMMARY), platform.sql(source, SUMMARY));
         assert_eq!(platform.sql(target, "select count(*) from hidden"), "100");
         // A sequence that was restarted has no last value in pg_sequences.
@@ -141,7 +150,8 @@ fn the_guide_moves_a_database_into_a_project_and_out_again() {
     .unwrap();
     std::fs::write(stock.dir.join("pg_hba.conf"), "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\n").unwrap();
     let port = stock.start_on_loopback();
-    for sql in ["alter role postgres password 'secret'", "create database old", "create database new"] {
+    let in_another_encoding = "create database new template template0 encoding latin1 locale 'C'";
+    for sql in ["alter role postgres password 'secret'", "create database old", in_another_encoding] {
         stock.sql(sql);
     }
     stock
@@ -149,7 +159,8 @@ fn the_guide_moves_a_database_into_a_project_and_out_again() {
     stock.sql_in("old", "insert into orders(note) select md5(g::text) from generate_series(1, 20000) g");
     stock.sql_in("old", r#"create sequence "it's 100%"; alter sequence "it's 100%" restart with 5000"#);
     stock.sql_in("old", HIDING);
-    stock.sql_in("old", "create unlogged table scratch()");
+    stock.sql_in("old", r#"create sequence U&"z\00e4hler"; update orders set note = U&'\00e4' where id = 1"#);
+    stock.sql_in("old", "create unlogged table scratch(); create table log(line json); alter table log replica identity nothing");
     let [old, new] = ["old", "new"].map(|database| format!("postgres://postgres:secret@127.0.0.1:{port}/{database}"));
 
     let project = platform.project("moved in and out");
@@ -159,7 +170,8 @@ fn the_guide_moves_a_database_into_a_project_and_out_again() {
     let change = json!({ "set": [{ "name": LOGICAL.0, "value": LOGICAL.1 }] });
     platform.must("PATCH", &format!("{}/settings", project.branch_path), &change);
     platform.suspend(&project);
-    platform.sql(&uri, "alter role current_user replication nobypassrls; alter table totals replica identity default");
+    platform.sql(&uri, "alter role current_user replication nobypassrls");
+    platform.sql(&uri, "alter table totals replica identity default, drop constraint totals_pkey");
     let out = Move { platform, dir: &dir, source: &uri, target: &new };
     out.refuses(Step::Copy, "hidden hides rows from your role");
     platform.sql(&uri, "alter role current_user bypassrls");
