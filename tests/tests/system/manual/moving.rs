@@ -78,7 +78,7 @@ impl Move<'_> {
     fn refuses_an_incomplete_target(&self) {
         let sql = |sql| self.platform.sql(self.source, sql);
         sql("create table late(id int primary key)");
-        self.refuses(Step::Switch, "the target has copied 4 of 5 tables");
+        self.refuses(Step::Switch, "the target has copied 5 of 6 tables");
         sql("drop table late");
         sql("begin; insert into hidden values (0); prepare transaction 'open'");
         self.refuses(Step::Switch, "finish the prepared transactions first");
@@ -117,6 +117,8 @@ impl Move<'_> {
         });
         assert!(matches!(idle.run(WRITE, MINUTE), Outcome::Failed(_)), "a client from before the switch can write");
         let late = platform.try_sql(address, &format!("set session_replication_role = replica; {write}")).unwrap_err();
+        assert!(late.contains("this database has moved"), "{late}");
+        let late = platform.try_sql(address, "begin read write; insert into parts values (1); commit").unwrap_err();
         assert!(late.contains("this database has moved"), "{late}");
         assert_eq!(self.run(Step::Compare), "The tables are equal.");
         // A new table would stop the subscribers of a publication for all tables.
@@ -159,6 +161,10 @@ fn the_guide_moves_a_database_into_a_project_and_out_again() {
     stock.sql_in("old", "insert into orders(note) select md5(g::text) from generate_series(1, 20000) g");
     stock.sql_in("old", r#"create sequence "it's 100%"; alter sequence "it's 100%" restart with 5000"#);
     stock.sql_in("old", HIDING);
+    // Before Postgres 18, an unlogged parent can have logged partitions.
+    let persistence = if postgres::major() < 18 { "unlogged" } else { "" };
+    stock.sql_in("old", &format!("create {persistence} table parts(id int primary key) partition by range (id)"));
+    stock.sql_in("old", "create table part partition of parts default");
     stock.sql_in("old", r#"create sequence U&"z\00e4hler"; update orders set note = U&'\00e4' where id = 1"#);
     stock.sql_in("old", "create unlogged table scratch(); create table log(line json); alter table log replica identity nothing");
     let [old, new] = ["old", "new"].map(|database| format!("postgres://postgres:secret@127.0.0.1:{port}/{database}"));
