@@ -72,7 +72,9 @@ impl Move<'_> {
         sql("drop trigger again on totals; create function audit() returns event_trigger language plpgsql as 'begin end';
              create event trigger audit on ddl_command_end execute function audit()");
         self.refuses(Step::Copy, "audit is an event trigger");
-        sql("drop function audit() cascade");
+        sql("drop function audit() cascade; alter table log inherit scratch");
+        self.refuses(Step::Copy, "log has a parent that is not copied");
+        sql("alter table log no inherit scratch");
     }
 
     fn refuses_an_incomplete_target(&self) {
