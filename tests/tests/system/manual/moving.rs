@@ -60,8 +60,8 @@ impl Move<'_> {
     fn refuses_unfit_tables(&self) {
         let sql = |sql: &str| self.platform.sql(self.source, sql);
         self.refuses(Step::Copy, "totals has no key to replicate by");
-        for change in ["replica identity full", "add primary key (orders), add twice int generated always as (orders * 2) stored"]
-        {
+        let generated = "drop constraint lax, add primary key (orders), add twice int generated always as (orders * 2) stored";
+        for change in ["replica identity full", "add constraint lax primary key (orders) deferrable", generated] {
             sql(&format!("alter table totals {change}"));
             self.refuses(Step::Copy, "totals has no key to replicate by");
         }
@@ -81,7 +81,9 @@ impl Move<'_> {
         let sql = |sql| self.platform.sql(self.source, sql);
         sql("create table late(id int primary key)");
         self.refuses(Step::Switch, "the target has copied 5 of 6 tables");
-        sql("drop table late");
+        sql("drop table late; alter publication move drop table log");
+        self.refuses(Step::Switch, "tables were replaced since step 1");
+        sql("alter publication move add table log");
         sql("begin; insert into hidden values (0); prepare transaction 'open'");
         self.refuses(Step::Switch, "finish the prepared transactions first");
         sql("rollback prepared 'open'");
