@@ -1,12 +1,11 @@
 //! Runs the commands of the guide on moving a database, into a project and out again, beside an application that writes.
 
-use super::read;
+use super::{read, repository};
 use crate::logical::{LOGICAL, readable_by, subscriber};
-use ironpage_tests::stock::must;
+use ironpage_tests::stock::Stock;
 use ironpage_tests::{Outcome, Platform, postgres, wait_until};
 use serde_json::json;
-use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -16,44 +15,54 @@ const SUMMARY: &str =
     "select count(*), (table totals), md5(convert_to(string_agg(id || note, '' order by id), 'UTF8')) from orders";
 const HIDING: &str = "create table hidden(id int primary key); insert into hidden select generate_series(1, 100);
     alter table hidden enable row level security, force row level security; create policy few on hidden using (id <= 10)";
+const SLOTS: &str = "select count(*) from pg_replication_slots where plugin is not null";
+const ACCEPT: &str = "--accept-differences";
+const FOLLOWS: &str = "The target follows the source.";
+const SWITCHED: &str = "The switch is done.";
+const GIVEN_UP: &str = "The source takes writes";
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The guide's blocks, in their order.
+/// The guide's commands, in their order.
 #[derive(Clone, Copy)]
 enum Step {
     Copy,
     Switch,
     Compare,
-    CleanUp,
-    Undo,
+    Finish,
+    GiveUp,
 }
 
 struct Move<'a> {
     platform: &'a Platform,
-    dir: &'a Path,
     source: &'a str,
     target: &'a str,
 }
 
 impl Move<'_> {
-    /// The shell goes on after errors, as a reader's does.
-    fn shell(&self, step: Step) -> Command {
+    fn try_with(&self, step: Step, options: &str) -> Output {
         let page = read(PAGE);
-        let block = page.split("```").filter_map(|block| block.strip_prefix("sh\n")).nth(step as usize).unwrap();
+        let command = page.lines().filter(|line| line.starts_with("bash move-database.sh ")).nth(step as usize).unwrap();
         let mut shell = Command::new("timeout");
-        shell.args(["120", "bash", "-c", block]).current_dir(self.dir).envs([("SOURCE", self.source), ("TARGET", self.target)]);
-        shell.env("PATH", format!("{}:/usr/bin:/bin", postgres::bindir().display()));
-        shell
+        shell.args(["120", "bash", "-c", &format!("{command} {options}")]).current_dir(repository().join("docs/guides"));
+        shell.envs([("SOURCE", self.source), ("TARGET", self.target)]);
+        shell.env("PATH", format!("{}:/usr/bin:/bin", postgres::bindir().display())).output().unwrap()
     }
 
-    fn run(&self, step: Step) -> String {
-        must(&mut self.shell(step))
+    /// Returns the warnings.
+    fn run(&self, step: Step, options: &str, last_words: &str) -> String {
+        let output = self.try_with(step, options);
+        assert!(output.status.success() && output.stdout.starts_with(last_words.as_bytes()), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    fn fails(&self, step: Step, options: &str, reason: &str) {
+        let output = self.try_with(step, options);
+        let has_failed = output.status.code() == Some(1) && output.stdout.is_empty();
+        assert!(has_failed && String::from_utf8_lossy(&output.stderr).contains(reason), "{reason}: {output:?}");
     }
 
     fn refuses(&self, step: Step, reason: &str) {
-        let output = self.shell(step).output().unwrap();
-        let is_refused = !output.status.success() && output.stdout.is_empty();
-        assert!(is_refused && String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
+        self.fails(step, "", reason);
         assert_eq!(self.platform.sql(self.source, "show transaction_read_only"), "off");
     }
 
@@ -74,18 +83,27 @@ impl Move<'_> {
         self.refuses(Step::Copy, "audit is an event trigger");
         sql("drop function audit() cascade; alter table log inherit scratch");
         self.refuses(Step::Copy, "log has a parent that is not copied");
-        sql("alter table log no inherit scratch");
+        sql("alter table log no inherit scratch; alter table totals add constraint few check (orders < 0) not valid");
+        self.refuses(Step::Copy, "constraint few on table public.totals is not validated");
+        sql(
+            "alter table totals drop constraint few; create type mood as enum (); create table moods(m mood) partition by hash (m)",
+        );
+        self.refuses(Step::Copy, "moods is partitioned by the hash of an enum");
+        sql("drop table moods; drop type mood");
     }
 
     fn refuses_an_incomplete_target(&self) {
         let sql = |sql| self.platform.sql(self.source, sql);
+        self.refuses(Step::Finish, "the switch is not done");
         sql("create table late(id int primary key)");
         self.refuses(Step::Switch, "the target has copied 5 of 6 tables");
-        sql("drop table late; alter publication move drop table log");
-        self.refuses(Step::Switch, "tables were replaced since step 1");
-        sql("alter publication move add table log");
+        sql("drop table late; alter publication ironpage_move drop table log");
+        self.refuses(Step::Switch, "tables were replaced since the copy began");
+        sql("alter publication ironpage_move add table log; create index late on hidden (id)");
+        self.refuses(Step::Switch, "definitions on the source have changed");
+        sql("drop index late");
         sql("begin; insert into hidden values (0); prepare transaction 'open'");
-        self.refuses(Step::Switch, "finish the prepared transactions first");
+        self.refuses(Step::Switch, "finish the prepared transactions");
         sql("rollback prepared 'open'");
         let mut obstacle = self.platform.session(self.target);
         obstacle.must("begin; lock hidden");
@@ -95,9 +113,8 @@ impl Move<'_> {
     }
 
     /// Returns the number of commits that the application has made on the source, which it reaches at `address`.
-    fn beside_an_application(&self, address: &str) -> u32 {
-        let Move { platform, source, target, .. } = *self;
-        self.refuses_unfit_tables();
+    fn beside_an_application(&self, address: &str, options: &str, after_the_switch: impl FnOnce() + Send) -> u32 {
+        let Move { platform, source, target } = *self;
         self.refuses(Step::Switch, "the target does not follow");
         let (commits, mut idle) = (AtomicU32::new(0), platform.session(address));
         idle.must("select 1");
@@ -105,15 +122,16 @@ impl Move<'_> {
         let write = format!("begin read write; {WRITE}; commit");
         std::thread::scope(|scope| {
             let steps = scope.spawn(|| {
-                let copied = self.shell(Step::Copy).output().unwrap();
-                let has_warned = String::from_utf8_lossy(&copied.stderr).contains("the rows of these are not copied: scratch\n");
-                assert!(copied.status.success() && has_warned, "{copied:?}");
+                let warnings = self.run(Step::Copy, options, FOLLOWS);
+                assert!(warnings.contains("the rows of these are not copied: public.scratch, public.sums\n"), "{warnings}");
                 self.refuses_an_incomplete_target();
                 let before = commits.load(Relaxed);
                 wait_until("the application goes on", MINUTE, || commits.load(Relaxed) > before + 3);
                 let began = Instant::now();
-                assert_eq!(self.run(Step::Switch), "The switch is done.");
+                let warnings = self.run(Step::Switch, "", SWITCHED);
                 println!("moving a database: a pause of {:.1} s", began.elapsed().as_secs_f32());
+                after_the_switch();
+                assert!(warnings.contains("REFRESH MATERIALIZED VIEW public.sums;"), "{warnings}");
             });
             while !steps.is_finished() {
                 commits.fetch_add(platform.try_sql(address, &write).is_ok().into(), Relaxed);
@@ -124,7 +142,7 @@ impl Move<'_> {
         assert!(late.contains("this database has moved"), "{late}");
         let late = platform.try_sql(address, "begin read write; insert into parts values (1); commit").unwrap_err();
         assert!(late.contains("this database has moved"), "{late}");
-        assert_eq!(self.run(Step::Compare), "The tables are equal.");
+        self.run(Step::Compare, "", "The tables are equal.");
         // A new table would stop the subscribers of a publication for all tables.
         assert_eq!(platform.sql(source, "select count(*) from pg_tables where schemaname = 'ironpage_move'"), "0");
         assert_eq!(platform.sql(target, SUMMARY), platform.sql(source, SUMMARY));
@@ -132,34 +150,38 @@ impl Move<'_> {
         // A sequence that was restarted has no last value in pg_sequences.
         assert_eq!(platform.sql(target, r#"select last_value, is_called from "it's 100%""#), "5000|f");
         platform.sql(target, WRITE);
+        self.fails(Step::Compare, "", "target: public.totals has 1 rows");
         // A second switch would set the sequences back.
-        assert!([Step::Compare, Step::Switch].iter().all(|step| !self.shell(*step).output().unwrap().status.success()));
+        self.fails(Step::Switch, "", "the switch is done already");
         // A restore of a project's branch leaves its subscription like this.
-        platform.sql(target, "alter subscription move set (slot_name = none)");
-        self.run(Step::CleanUp);
-        assert_eq!(platform.sql(source, "select count(*) from pg_replication_slots where plugin is not null"), "0");
-        self.run(Step::Undo);
+        platform.sql(target, "alter subscription ironpage_move set (slot_name = none)");
+        self.run(Step::Finish, "", "The move is finished.");
+        assert_eq!(platform.sql(source, SLOTS), "0");
+        self.run(Step::GiveUp, "", GIVEN_UP);
         platform.sql(source, WRITE);
         commits.into_inner()
     }
 }
 
-#[test]
-fn the_guide_moves_a_database_into_a_project_and_out_again() {
-    let (platform, mut stock) = (Platform::shared(), subscriber("moved-database"));
-    let dir = stock.dir.parent().unwrap().to_path_buf();
+/// Starts a stock server with the empty databases `old` and `new`, and returns their connection strings.
+fn stock_server(name: &str, options_of_new: &str) -> (Stock, [String; 2]) {
+    let mut stock = subscriber(name);
     let settings = stock.dir.join("postgresql.auto.conf");
-    std::fs::write(
-        &settings,
-        std::fs::read_to_string(&settings).unwrap() + "wal_level = logical\nmax_prepared_transactions = 1\n",
-    )
-    .unwrap();
+    let more = "wal_level = logical\nmax_prepared_transactions = 1\nwal_retrieve_retry_interval = 100ms\n";
+    std::fs::write(&settings, std::fs::read_to_string(&settings).unwrap() + more).unwrap();
     std::fs::write(stock.dir.join("pg_hba.conf"), "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\n").unwrap();
     let port = stock.start_on_loopback();
-    let in_another_encoding = "create database new template template0 encoding latin1 locale 'C'";
-    for sql in ["alter role postgres password 'secret'", "create database old", in_another_encoding] {
+    for sql in ["alter role postgres password 'secret'", "create database old", &format!("create database new {options_of_new}")]
+    {
         stock.sql(sql);
     }
+    (stock, ["old", "new"].map(|database| format!("postgres://postgres:secret@127.0.0.1:{port}/{database}")))
+}
+
+#[test]
+fn the_guide_moves_a_database_into_a_project_and_out_again() {
+    let platform = Platform::shared();
+    let (stock, [old, new]) = stock_server("moved-database", "template template0 encoding latin1 locale 'C'");
     stock
         .sql_in("old", "create table orders(id bigserial primary key, note text); create table totals as select 20000 as orders");
     stock.sql_in("old", "insert into orders(note) select md5(g::text) from generate_series(1, 20000) g");
@@ -171,23 +193,77 @@ fn the_guide_moves_a_database_into_a_project_and_out_again() {
     stock.sql_in("old", "create table part partition of parts default");
     stock.sql_in("old", r#"create sequence U&"z\00e4hler"; update orders set note = U&'\00e4' where id = 1"#);
     stock.sql_in("old", "create unlogged table scratch(); create table log(line json); alter table log replica identity nothing");
-    let [old, new] = ["old", "new"].map(|database| format!("postgres://postgres:secret@127.0.0.1:{port}/{database}"));
+    stock.sql_in("old", "create materialized view sums as table totals");
 
     let project = platform.project("moved in and out");
     let uri = readable_by(&stock, platform, &project.uri);
+    let inward = Move { platform, source: &old, target: &uri };
+    inward.refuses_unfit_tables();
+    inward.refuses(Step::Copy, " BYPASSRLS;");
     platform.sql(&uri, "alter role current_user bypassrls");
-    let mut commits = Move { platform, dir: &dir, source: &old, target: &uri }.beside_an_application(&old);
+    stock.sql("alter database old set timezone = 'Asia/Tokyo'");
+    inward.refuses(Step::Copy, "source: TimeZone = Asia/Tokyo\n  target: TimeZone = UTC");
+    let mut commits = inward.beside_an_application(&old, ACCEPT, || ());
+
     let change = json!({ "set": [{ "name": LOGICAL.0, "value": LOGICAL.1 }] });
+    let out = Move { platform, source: &uri, target: &new };
+    out.refuses(Step::Copy, "the source needs wal_level = logical");
     platform.must("PATCH", &format!("{}/settings", project.branch_path), &change);
     platform.suspend(&project);
     platform.sql(&uri, "alter role current_user replication nobypassrls");
     platform.sql(&uri, "alter table totals replica identity default, drop constraint totals_pkey");
-    let out = Move { platform, dir: &dir, source: &uri, target: &new };
     out.refuses(Step::Copy, "hidden hides rows from your role");
     platform.sql(&uri, "alter role current_user bypassrls");
-    commits += out.beside_an_application(&project.pooled_uri);
+    out.refuses_unfit_tables();
+    out.refuses(Step::Copy, "target: encoding = LATIN1");
+    // The copied sequences must survive a crash of a target that commits asynchronously.
+    stock.sql("alter database new set synchronous_commit = off");
+    commits += out.beside_an_application(&project.pooled_uri, ACCEPT, || {
+        stock.stop_in("immediate");
+        stock.start();
+    });
     // The end of a session may leave one commit in doubt.
     let rows: u32 = stock.sql_in("new", "select count(*) - 20002 from orders").parse().unwrap();
     assert!((commits..=commits + 2).contains(&rows), "{rows} rows after {commits} commits");
     platform.suspend(&project);
+}
+
+#[test]
+fn a_failed_copy_changes_nothing_or_can_be_continued() {
+    let (stock, [old, new]) = stock_server("move-failures", "");
+    let moving = Move { platform: Platform::shared(), source: &old, target: &new };
+    let sql = |sql| stock.sql_in("old", sql);
+    sql("create function fits(int) returns bool language sql return current_setting('app.small', true) is null");
+    sql("create table t(id int primary key check (fits(id))); insert into t values (1)");
+    stock.sql_in("new", "create function fits(int) returns bool language sql return true");
+    moving.refuses(Step::Copy, "nothing has changed");
+    stock.sql_in("new", "drop function fits");
+    Move { target: &format!("{old}?"), ..moving }.refuses(Step::Copy, "is not empty");
+    Move { source: "", ..moving }.fails(Step::Copy, "", "export SOURCE and TARGET");
+    stock.sql("alter database new set app.small = on");
+    moving.refuses(Step::Copy, "the tables that it lacks:\npublic.t\n");
+    moving.refuses(Step::Switch, "the target has copied 0 of 1 tables");
+    stock.sql("alter database new reset app.small");
+    moving.run(Step::Copy, "", FOLLOWS);
+    moving.run(Step::GiveUp, "", GIVEN_UP);
+    assert_eq!(sql(&format!("select ({SLOTS}), count(*) from pg_publication")), "0|0");
+}
+
+#[test]
+fn the_switch_refuses_a_source_whose_columns_have_changed() {
+    let (stock, [old, new]) = stock_server("move-changes", "");
+    let moving = Move { platform: Platform::shared(), source: &old, target: &new };
+    stock.sql_in("old", "create role app; create table t(id int primary key, n int); alter table t owner to app");
+    stock.sql_in("old", "insert into t values (1, 1)");
+    moving.run(Step::Copy, "--keep-owners", FOLLOWS);
+    assert_eq!(stock.sql_in("new", "select tableowner from pg_tables where tablename = 't'"), "app");
+    // The first change leaves the dump as it was, and replication sees neither.
+    let changes = ["alter table t alter n type int using n * 2", "alter table t add m int default 3"];
+    for change in changes {
+        stock.sql_in("old", change);
+        moving.refuses(Step::Switch, "definitions on the source have changed");
+        stock.sql_in("new", change);
+    }
+    moving.run(Step::Switch, ACCEPT, SWITCHED);
+    moving.run(Step::Compare, "", "The tables are equal.");
 }

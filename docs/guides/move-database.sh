@@ -1,0 +1,386 @@
+#!/bin/bash
+# Moves one Postgres database to another server with logical replication. move-a-database.md is its manual.
+# All state is in the two databases, so each command can run on another machine.
+set -euo pipefail
+
+usage() {
+    cat <<'TEXT'
+usage: SOURCE=postgres://... TARGET=postgres://... bash move-database.sh COMMAND
+
+  copy [--keep-owners] [--accept-differences]   copy the database, and let the target follow the source
+  switch [--accept-differences]                 end writes to the source, and bring the target up to date
+  compare                                       compare all rows of both sides, after the switch
+  finish                                        remove the subscription and its slot, after the switch
+  give-up                                       remove them at any time, and let the source take writes again
+TEXT
+}
+
+# ---- sessions and messages ----
+
+# The variables of a client would hide the settings of the servers.
+unset PGTZ PGDATESTYLE
+export PGCLIENTENCODING=UTF8 PGCONNECT_TIMEOUT=${PGCONNECT_TIMEOUT:-60}
+
+SESSION="SET search_path = ''; SET statement_timeout = 0; SET standard_conforming_strings = on; SET client_min_messages = error;
+    SET synchronous_commit = on; SET default_transaction_read_only = off; SET default_transaction_isolation = 'read committed'"
+# The tables and sequences that move. Objects below oid 16384 come from initdb.
+RELATIONS="(SELECT oid AS id, relkind AS kind, format('%s.%I', relnamespace::regnamespace, relname) AS name FROM pg_class
+    WHERE relkind IN ('r', 'p', 'S') AND relpersistence <> 't' AND (relpersistence = 'p' OR relkind <> 'r') AND oid >= 16384
+    AND oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e'))"
+SUBSCRIPTIONS="(SELECT s.oid, subname, subenabled, subslotname FROM pg_subscription s JOIN pg_database d ON d.oid = subdbid
+    WHERE datname = current_database())"
+OURS="(SELECT *, obj_description(oid, 'pg_subscription') IS NOT DISTINCT FROM 'switched' AS switched FROM $SUBSCRIPTIONS s WHERE subname = 'ironpage_move')"
+SLOTS="(SELECT * FROM pg_replication_slots WHERE database = current_database())"
+
+# Runs the statements $2, or those of standard input, on the server $1.
+run() {
+    if [ $# = 2 ]; then printf '%s\n' "$2"; else cat; fi |
+        psql -d "$1" -XAtqw -v ON_ERROR_STOP=1 -v relations="$RELATIONS" -v subscriptions="$SUBSCRIPTIONS" -v ours="$OURS" \
+            -v slots="$SLOTS" -v slot="${slot:-}" -c "$SESSION" -f - 2>&1 >&3 | sed 's/^psql:<stdin>:[0-9]*: //' >&2
+} 3>&1
+on_source() { run "$SOURCE" "$@"; }
+on_target() { run "$TARGET" "$@"; }
+
+say() { printf '%s\n' "$@" >&2; }
+fail() { say "error: $1" "${@:2}"; exit 1; }
+# Fails with the message $3 unless the query $2 is true on the side $1.
+require() {
+    local holds
+    holds=$("on_$1" "$2")
+    [ "$holds" = t ] || fail "${@:3}"
+}
+
+dump_definitions() { pg_dump -d "$SOURCE" -w --schema-only --no-publications --no-subscriptions --exclude-schema=ironpage_move "$@"; }
+
+# Changes with every definition on the source, except those that the switch adds. A dump does not show that a table was
+# replaced, or rewritten with ALTER COLUMN ... USING, but both write new rows into pg_attribute.
+fingerprint() {
+    {
+        dump_definitions | LC_ALL=C grep -avE '^(--|$|\\(un)?restrict )| TRIGGER ironpage_move( |;)' &&
+            on_source "SELECT id, attnum, a.xmin FROM :relations r JOIN pg_attribute a ON attrelid = id WHERE kind = 'r' ORDER BY 1, 2"
+    } | sha256sum | cut -c1-64
+}
+
+# ---- checks before the copy ----
+
+check_servers() {
+    require source "SELECT current_setting('server_version_num')::int >= 150000" 'the source needs Postgres 15 or later'
+    require target "SELECT current_setting('server_version_num')::int >= 150000" 'the target needs Postgres 15 or later'
+    require source "SELECT current_setting('wal_level') = 'logical'" 'the source needs wal_level = logical, and then a restart'
+    require source "SELECT count(*) + 2 <= current_setting('max_replication_slots')::int FROM pg_replication_slots" \
+        'the source needs two free replication slots: drop one, or raise max_replication_slots'
+    require source "SELECT NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'ironpage_move')
+        AND to_regnamespace('ironpage_move') IS NULL" 'the source is part of another move, or of one that has failed: run give-up first'
+    require target 'SELECT count(*) = 0 FROM :relations r' "the target's database is not empty: create a new one"
+}
+
+check_objects() {
+    local problems
+    problems=$(on_source <<'SQL'
+SELECT name || problem FROM :relations r JOIN pg_class c ON c.oid = id
+    LEFT JOIN pg_index ON indrelid = id AND (indexrelid = pg_get_replica_identity_index(id) OR relreplident = 'f' AND indisprimary AND indimmediate),
+    unnest(ARRAY[
+        CASE WHEN kind = 'r' AND relreplident <> 'n' AND (indkey IS NULL OR EXISTS (SELECT FROM pg_attribute
+            WHERE attrelid = id AND attgenerated <> '' AND (relreplident = 'f' OR attnum = ANY (indkey))))
+            THEN ' has no key to replicate by' END,
+        CASE WHEN row_security_active(id) THEN ' hides rows from your role' END,
+        CASE WHEN id IN (SELECT tgrelid FROM pg_trigger WHERE tgenabled IN ('A', 'R') UNION SELECT ev_class FROM pg_rewrite WHERE ev_enabled IN ('A', 'R'))
+            THEN ' has a trigger or rule that would fire again' END,
+        CASE WHEN id IN (SELECT inhrelid FROM pg_inherits WHERE inhparent NOT IN (SELECT p.id FROM :relations p))
+            THEN ' has a parent that is not copied' END,
+        CASE WHEN id IN (SELECT partrelid FROM pg_partitioned_table JOIN pg_opclass o ON o.oid = ANY (partclass) WHERE partstrat = 'h' AND opcname = 'enum_ops')
+            THEN ' is partitioned by the hash of an enum' END,
+        CASE WHEN NOT pg_has_role(relowner, 'USAGE') THEN ' is not yours' END]) problem
+    WHERE problem IS NOT NULL ORDER BY 1;
+SELECT pg_describe_object(tableoid, oid, 0) || ' is not validated' FROM pg_constraint
+    WHERE NOT convalidated AND contype IN ('c', 'n') AND (contypid <> 0 OR conrelid IN (SELECT id FROM :relations r))
+    AND pg_get_constraintdef(oid) !~ 'NOT ENFORCED$' ORDER BY 1;
+SELECT evtname || ' is an event trigger' FROM pg_event_trigger WHERE evtenabled <> 'D'
+    AND oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_event_trigger'::regclass AND deptype = 'e') ORDER BY 1;
+SQL
+    )
+    [ -z "$problems" ] || fail 'these objects of the source need a fix, which the guide gives:' "$problems"
+}
+
+# Postgres replicates into a table with forced row security only for roles that bypass it.
+check_row_security() {
+    local roles
+    roles=$(on_source <<SQL | on_target
+SELECT DISTINCT format('SELECT quote_ident(rolname) FROM pg_roles WHERE rolname IN (current_user, %L) AND NOT (rolsuper OR rolbypassrls);',
+    CASE WHEN $keeps_owners THEN pg_get_userbyid(relowner) END) FROM :relations r JOIN pg_class c ON c.oid = id WHERE relrowsecurity AND relforcerowsecurity
+SQL
+    )
+    [ -z "$roles" ] || fail 'the source forces row security, so run this on the target, and undo it after the move:' \
+        "$(sort -u <<<"$roles" | sed 's/.*/ALTER ROLE & BYPASSRLS;/')"
+}
+
+# Prints what decides the results of queries and is in no dump, with one spelling for equal values.
+settings_of() {
+    "on_$1" <<'SQL'
+SELECT name || ' = ' || CASE WHEN name = 'TimeZone' THEN regexp_replace(value, '^(Etc/)?(UTC|GMT)$', 'UTC')
+        WHEN name ~ '^lc_(monetary|numeric|time)' AND value ~ '^(C|POSIX)(\.|$)' THEN 'C'
+        ELSE regexp_replace(regexp_replace(value, '\.utf-?8', '.UTF-8', 'i'), '^POSIX$', 'C') END
+    FROM (SELECT name, reset_val FROM pg_settings WHERE name IN ('TimeZone', 'DateStyle', 'IntervalStyle', 'lc_monetary', 'lc_numeric', 'lc_time',
+            'search_path', 'default_text_search_config', 'default_transaction_isolation', 'standard_conforming_strings', 'bytea_output')
+        UNION ALL SELECT p.* FROM pg_database d, to_jsonb(d) j, LATERAL (VALUES
+            ('encoding', pg_encoding_to_char(encoding)::text), ('lc_collate', datcollate), ('lc_ctype', datctype),
+            ('locale provider', concat_ws(' ', CASE datlocprovider WHEN 'c' THEN 'libc' WHEN 'i' THEN 'icu' ELSE 'builtin' END,
+                j->>'daticulocale', j->>'datlocale', j->>'daticurules'))) p
+        WHERE datname = current_database()) s(name, value)
+    ORDER BY name COLLATE "C"
+SQL
+}
+
+# Prints the lines that only one of the texts $1 and $2 has.
+differences() { diff <(echo "$1") <(echo "$2") | sed -n 's/^</  source:/p; s/^>/  target:/p' | sort -s -k2,2 || true; }
+
+check_settings() {
+    local source target
+    source=$(settings_of source)
+    target=$(settings_of target)
+    [ "$source" != "$target" ] || return 0
+    say 'These settings differ, so queries can give other results on the target:' "$(differences "$source" "$target")"
+    $accepts_differences || fail "the target's settings are not the source's" \
+        'CREATE DATABASE chooses the encoding, lc_collate, lc_ctype and the provider, and ALTER DATABASE ... SET the others.' \
+        'If you want the differences, pass --accept-differences.'
+}
+
+PUBLISH="SELECT concat('CREATE PUBLICATION ironpage_move', ' FOR TABLE ' || string_agg('ONLY ' || name, ', ')) FROM :relations r WHERE kind = 'r' \\gexec"
+SUBSCRIBE="\\getenv source SOURCE
+CREATE SUBSCRIPTION ironpage_move CONNECTION :'source' PUBLICATION ironpage_move"
+
+# Tries the commands that need rights or a connection, and rolls them back.
+rehearse() {
+    on_source "BEGIN; ALTER DATABASE :\"DBNAME\" SET default_transaction_read_only = on; $PUBLISH
+        ROLLBACK" || fail 'your role must own the database and its tables on the source'
+    on_target "BEGIN; $SUBSCRIBE WITH (create_slot = false, enabled = false, slot_name = NONE); ROLLBACK" ||
+        fail "the target's server cannot subscribe to \$SOURCE"
+}
+
+name_what_stays() {
+    local names
+    names=$(on_source "SELECT string_agg(oid::regclass::text, ', ' ORDER BY oid) FROM pg_class WHERE relkind IN ('r', 'm') AND relpersistence <> 't'
+        AND (oid >= 16384 AND oid NOT IN (SELECT id FROM :relations r) OR relname = 'pg_largeobject' AND EXISTS (SELECT FROM pg_largeobject_metadata))")
+    [ -z "$names" ] || say "warning: the rows of these are not copied: $names"
+}
+
+# ---- copy ----
+
+load_definitions() {
+    local load=(psql -d "$TARGET" -Xqw -v ON_ERROR_STOP=1 -o /dev/null -f "$scratch/definitions.sql") errors
+    if $keeps_owners; then dump_definitions; else dump_definitions --no-owner --no-privileges; fi >"$scratch/definitions.sql"
+    errors=$("${load[@]}" --single-transaction 2>&1) && return
+    [[ $errors == *max_locks_per_transaction* ]] ||
+        fail "the target does not take the source's definitions, and nothing has changed:" "${errors//"psql:$scratch/"/}"
+    # Thousands of tables need more locks than one transaction gets.
+    "${load[@]}" || fail "the target has only some of the source's definitions: create its database anew"
+}
+
+# Sets $slot, and fails unless the target follows this source.
+find_slot() {
+    require target 'SELECT count(*) = 0 FROM :ours o WHERE switched' 'the switch is done already: the next command is finish'
+    slot=$(on_target 'SELECT subslotname FROM :ours o WHERE subenabled')
+    [ -n "$slot" ] || fail 'the target does not follow: copy has not run, or its subscription was disabled'
+    require source "SELECT count(*) = 1 FROM :slots s WHERE slot_name = :'slot' AND wal_status IS DISTINCT FROM 'lost'" \
+        "the source has no usable slot $slot: the target follows another database, or the slot is lost" \
+        'If it is lost, run give-up, and copy into a new database.'
+}
+
+PROGRESS="SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*) FROM pg_subscription_rel JOIN :ours o ON o.oid = srsubid"
+
+await_copy() {
+    local errors="SELECT coalesce(sum(sync_error_count + apply_error_count), 0) FROM pg_stat_subscription_stats JOIN :ours o ON o.oid = subid"
+    local hint="The target's log says why. The target tries again by itself, so fix the cause, and run copy again to wait."
+    local before now progress shown='' waiting connected=$SECONDS
+    before=$(on_target "$errors")
+    while progress=$(on_target "$PROGRESS") || fail 'the copy goes on when the target is back: run copy again to wait'; do
+        [ "$progress" = "$shown" ] || say "Copied ${progress/|/ of } tables."
+        shown=$progress
+        [ "${progress%|*}" != "${progress#*|}" ] || break
+        now=$(on_target "$errors")
+        if [ "$now" -ge $((before + 3)) ]; then
+            waiting=$(on_target "SELECT srrelid::regclass FROM pg_subscription_rel JOIN :ours o ON o.oid = srsubid WHERE srsubstate <> 'r' ORDER BY srsubstate = 'i', 1 LIMIT 10")
+            fail 'the target has failed three times. These are among the tables that it lacks:' "$waiting" "$hint"
+        fi
+        if [ "$(on_source "SELECT active FROM :slots s WHERE slot_name = :'slot'")" = t ]; then connected=$SECONDS; fi
+        [ $((SECONDS - connected)) -lt 60 ] || fail 'the target has not been connected to the source for a minute' "$hint"
+        sleep 1
+    done
+}
+
+copy() {
+    local has_begun definitions
+    has_begun=$(on_target 'SELECT count(*) FROM :ours o')
+    if [ "$has_begun" = 0 ]; then
+        check_servers
+        definitions=$(fingerprint)
+        check_objects
+        check_row_security
+        check_settings
+        rehearse
+        load_definitions
+        after_failure='The copy has not begun. Run give-up, and copy into a new database.'
+        on_source "BEGIN; $PUBLISH
+            COMMENT ON PUBLICATION ironpage_move IS '$definitions'; COMMIT"
+        say 'The target has the definitions. The copy begins when the transactions that are open on the source have ended.'
+        slot=ironpage_move_$(date +%s)_$RANDOM
+        # If CREATE SUBSCRIPTION made the slot, it would wait for itself where both databases are on one server.
+        on_source "SELECT FROM pg_create_logical_replication_slot(:'slot', 'pgoutput')" >/dev/null
+        on_target "$SUBSCRIBE WITH (create_slot = false, slot_name = :'slot')"
+        after_failure=''
+    fi
+    find_slot
+    name_what_stays
+    await_copy
+    on_target ANALYZE
+    echo 'The target follows the source.'
+}
+
+# ---- switch ----
+
+check_target_is_complete() {
+    local definitions progress tables
+    require source 'SELECT count(*) = 0 FROM pg_prepared_xacts WHERE database = current_database()' 'finish the prepared transactions on the source first'
+    require source 'SELECT count(*) = 0 FROM :subscriptions s WHERE subenabled' "disable the source's own subscriptions first: no trigger can refuse their writes"
+    progress=$(on_target "$PROGRESS")
+    tables=$(on_source "SELECT count(*) FROM :relations r WHERE kind = 'r'")
+    [ "${progress%|*}" = "$tables" ] || fail "the target has copied ${progress%|*} of $tables tables" \
+        'If the copy is still under way, run copy again to wait. If tables were added or dropped, run give-up, and copy into a new database.'
+    require source "SELECT count(*) = $tables FROM pg_publication_tables WHERE pubname = 'ironpage_move'" \
+        'tables were replaced since the copy began: run give-up, and copy into a new database'
+    ! $accepts_differences || return 0
+    definitions=$(fingerprint)
+    require source "SELECT obj_description(oid, 'pg_publication') = '$definitions' FROM pg_publication WHERE pubname = 'ironpage_move'" \
+        'definitions on the source have changed since the copy began, or this pg_dump has another version' \
+        'Run give-up, and copy into a new database. If you have made the same changes on the target, pass --accept-differences.'
+}
+
+catch_up() {
+    local end limit=$((SECONDS + 20))
+    end=$(on_source "SELECT pg_logical_emit_message(true, 'ironpage_move', '')")
+    until [ "$(on_source "SELECT confirmed_flush_lsn >= '$end' FROM :slots s WHERE slot_name = :'slot'")" = t ]; do
+        [ $SECONDS -lt $limit ] || fail 'the target is behind: see its log, and try again'
+        sleep 0.1
+    done
+}
+
+# A read-only default alone stops neither pooled clients nor drivers that send BEGIN READ WRITE, so each table gets a trigger.
+refuse_writes() {
+    on_source >/dev/null <<'SQL'
+SET lock_timeout = '20s';
+CREATE SCHEMA IF NOT EXISTS ironpage_move;
+CREATE OR REPLACE FUNCTION ironpage_move.refuse() RETURNS trigger LANGUAGE plpgsql
+    AS $$ BEGIN RAISE read_only_sql_transaction USING MESSAGE = 'this database has moved'; END $$;
+ALTER DATABASE :"DBNAME" SET default_transaction_read_only = on;
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity JOIN pg_roles r ON r.oid = usesysid WHERE datname = current_database()
+    AND backend_type = 'client backend' AND pid <> pg_backend_pid() AND (NOT rolsuper OR current_setting('is_superuser')::bool);
+SELECT format('CREATE OR REPLACE TRIGGER ironpage_move BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s
+        EXECUTE FUNCTION ironpage_move.refuse(); ALTER TABLE ONLY %1$s ENABLE ALWAYS TRIGGER ironpage_move', name)
+    FROM :relations r WHERE kind <> 'S' \gexec
+SQL
+}
+
+copy_sequences() {
+    on_source <<'SQL' | on_target >/dev/null
+SELECT format($$SELECT format('SELECT setval(%%L, %%s, %%L);', %L, last_value, is_called) FROM %1$s$$, name) FROM :relations r WHERE kind = 'S' \gexec
+SQL
+}
+
+switch() {
+    local views
+    find_slot
+    check_target_is_complete
+    views=$(on_target "SELECT format('REFRESH MATERIALIZED VIEW %s;', oid::regclass) FROM pg_class WHERE relkind = 'm' ORDER BY oid")
+    catch_up
+    after_failure='The source may refuse writes now. Fix the cause and run switch again, or run give-up.'
+    refuse_writes
+    # The application could change definitions until now.
+    check_target_is_complete
+    catch_up
+    copy_sequences
+    on_target "BEGIN; ALTER SUBSCRIPTION ironpage_move DISABLE; COMMENT ON SUBSCRIPTION ironpage_move IS 'switched'; COMMIT"
+    [ -z "$views" ] || say 'Replication does not fill materialized views. Run this on the target:' "$views"
+    echo 'The switch is done.'
+}
+
+# ---- afterwards ----
+
+sums_of() {
+    "on_$1" <<'SQL'
+SET row_security = off; SET TimeZone = UTC; SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 1;
+SET bytea_output = hex; SET lc_monetary = 'C';
+SELECT format($$SELECT format('%%s has %%s rows, with the checksum %%s', %L, count(*),
+        coalesce(sum(hashtextextended(md5(convert_to(to_jsonb(t.*)::text, 'UTF8')), 0)), 0)) FROM ONLY %1$s t$$, name)
+    FROM :relations r WHERE kind = 'r' ORDER BY convert_to(name, 'UTF8') \gexec
+SQL
+}
+
+compare() {
+    local source target
+    source=$(sums_of source)
+    target=$(sums_of target)
+    [ "$source" = "$target" ] || fail 'these tables differ:' "$(differences "$source" "$target")"
+    echo 'The tables are equal.'
+}
+
+# This needs no connection to the source.
+drop_subscription() {
+    on_target "SELECT 'ALTER SUBSCRIPTION ironpage_move DISABLE', 'ALTER SUBSCRIPTION ironpage_move SET (slot_name = NONE)',
+        'DROP SUBSCRIPTION ironpage_move' FROM :ours o \\gexec"
+}
+
+drop_publication() {
+    local others
+    others=$(on_source <<'SQL'
+SELECT format('DO $$ BEGIN PERFORM pg_terminate_backend(%s, 10000); END $$', active_pid) FROM :slots s WHERE slot_name ~ '^ironpage_move_' AND active \gexec
+SELECT format('DO $$ BEGIN PERFORM pg_drop_replication_slot(%L); END $$', slot_name) FROM :slots s WHERE slot_name ~ '^ironpage_move_' \gexec
+DROP PUBLICATION IF EXISTS ironpage_move;
+SELECT slot_name FROM :slots s WHERE slot_name ~ '^pg_.*_sync_';
+SQL
+    )
+    [ -z "$others" ] || say "warning: these slots keep WAL on the source. Drop them with pg_drop_replication_slot, unless they are another subscriber's:" "$others"
+}
+
+finish() {
+    require target 'SELECT count(*) = 0 FROM :ours o WHERE NOT switched' 'the switch is not done: run switch, or give-up'
+    drop_subscription
+    after_failure='The target does not need the source any more. If the source stays, run finish again, or its slot keeps WAL.'
+    require source "SELECT to_regnamespace('ironpage_move') IS NOT NULL" 'no switch has run on this source'
+    drop_publication
+    echo 'The move is finished. The source refuses writes.'
+}
+
+give_up() {
+    # The source comes first, because the target may be gone.
+    on_source <<'SQL'
+SELECT format('ALTER DATABASE %I RESET default_transaction_read_only', current_database()) WHERE to_regnamespace('ironpage_move') IS NOT NULL \gexec
+SELECT format('DROP TRIGGER ironpage_move ON %s', tgrelid::regclass) FROM pg_trigger WHERE tgname = 'ironpage_move' \gexec
+DROP SCHEMA IF EXISTS ironpage_move CASCADE;
+SQL
+    drop_subscription || say 'warning: the target may still have its subscription. Run give-up again when the target is back.'
+    drop_publication
+    echo 'The source takes writes from new sessions. Another copy needs an empty target.'
+}
+
+# ---- the command line ----
+
+command=${1:-} keeps_owners=false accepts_differences=false after_failure=''
+for option in "${@:2}"; do
+    case "$command $option" in
+        'copy --keep-owners') keeps_owners=true ;;
+        'copy --accept-differences' | 'switch --accept-differences') accepts_differences=true ;;
+        *) say "error: $command has no option $option"; usage >&2; exit 2 ;;
+    esac
+done
+case $command in
+    copy | switch | compare | finish | give-up) ;;
+    -h | --help | help) usage; exit ;;
+    *) usage >&2; exit 2 ;;
+esac
+# With an empty string, psql would connect to this machine's default database.
+[ -n "${SOURCE:-}" ] && [ -n "${TARGET:-}" ] || fail 'export SOURCE and TARGET, each with a connection string'
+[ "$SOURCE" != "$TARGET" ] || fail 'SOURCE and TARGET are the same'
+type psql pg_dump >/dev/null || fail "put Postgres's client programs into PATH"
+scratch=$(mktemp -d)
+trap 'status=$?; rm -rf "$scratch"; [ $status = 0 ] || { [ -z "$after_failure" ] || say "$after_failure"; exit 1; }' EXIT
+"${command/-/_}"
