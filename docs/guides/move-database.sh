@@ -1,6 +1,8 @@
 #!/bin/bash
 # Moves one Postgres database to another server with logical replication. move-a-database.md is its manual.
-# All state is in the two databases, so each command can run on another machine.
+# All state is in the two databases, so each command can run on another machine. A move has the name of its slot. That name is the
+# comment of the schema ironpage_move on the source, and of the subscription on the target. There " new" follows it until the slot
+# exists, and " switched" after the switch.
 set -euo pipefail
 
 usage() {
@@ -12,6 +14,7 @@ usage: SOURCE=postgres://... TARGET=postgres://... bash move-database.sh COMMAND
   compare                                       compare all rows of both sides, after the switch
   finish                                        remove the subscription and its slot, after the switch
   give-up                                       remove them at any time, and let the source take writes again
+  drop-subscription                             remove only the target's subscription, without the source
 TEXT
 }
 
@@ -27,9 +30,12 @@ SESSION="SET search_path = ''; SET statement_timeout = 0; SET standard_conformin
 RELATIONS="(SELECT oid AS id, relkind AS kind, format('%s.%I', relnamespace::regnamespace, relname) AS name FROM pg_class
     WHERE relkind IN ('r', 'p', 'S') AND relpersistence <> 't' AND (relpersistence = 'p' OR relkind <> 'r') AND oid >= 16384
     AND oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e'))"
+ROUTINES="(SELECT * FROM pg_proc WHERE oid >= 16384 AND pronamespace::regnamespace::text !~ '^(pg_|ironpage_move$)'
+    AND oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND deptype = 'e'))"
 SUBSCRIPTIONS="(SELECT s.oid, subname, subenabled, subslotname FROM pg_subscription s JOIN pg_database d ON d.oid = subdbid
     WHERE datname = current_database())"
-OURS="(SELECT *, obj_description(oid, 'pg_subscription') IS NOT DISTINCT FROM 'switched' AS switched FROM $SUBSCRIPTIONS s WHERE subname = 'ironpage_move')"
+OURS="(SELECT s.*, split_part(note, ' ', 1) AS move, note LIKE '% new' AS new, note LIKE '% switched' AS switched
+    FROM $SUBSCRIPTIONS s, coalesce(obj_description(oid, 'pg_subscription'), '?') note WHERE subname = 'ironpage_move')"
 SLOTS="(SELECT * FROM pg_replication_slots WHERE database = current_database())"
 
 # Runs the statements $2, or those of standard input, on the server $1.
@@ -50,7 +56,23 @@ require() {
     [ "$holds" = t ] || fail "${@:3}"
 }
 
-dump_definitions() { pg_dump -d "$SOURCE" -w --schema-only --no-publications --no-subscriptions --exclude-schema=ironpage_move "$@"; }
+move_of_source() { on_source "SELECT coalesce(obj_description(oid, 'pg_namespace'), '?') FROM pg_namespace WHERE nspname = 'ironpage_move'"; }
+move_of_target() { on_target 'SELECT move FROM :ours o'; }
+refuse_other_move() {
+    fail 'the target belongs to a move that this source has no part in, so check SOURCE and TARGET' \
+        'If that move was given up, or its source is gone, run drop-subscription.'
+}
+
+# Sets $slot, and fails unless both sides belong to one move.
+find_move() {
+    local of_source
+    slot=$(move_of_target)
+    [ -n "$slot" ] || fail 'the target is part of no move: copy has not run there, or the move has ended'
+    of_source=$(move_of_source)
+    [[ $of_source == "$slot" && $slot =~ ^[a-z0-9_]+$ ]] || refuse_other_move
+}
+
+dump_definitions() { pg_dump -d "$SOURCE" -w --schema-only --no-publications --no-subscriptions --no-tablespaces --exclude-schema=ironpage_move "$@"; }
 
 # Changes with every definition on the source, except those that the switch adds. A dump does not show that a table was
 # replaced, or rewritten with ALTER COLUMN ... USING, but both write new rows into pg_attribute.
@@ -69,8 +91,11 @@ check_servers() {
     require source "SELECT current_setting('wal_level') = 'logical'" 'the source needs wal_level = logical, and then a restart'
     require source "SELECT count(*) + 2 <= current_setting('max_replication_slots')::int FROM pg_replication_slots" \
         'the source needs two free replication slots: drop one, or raise max_replication_slots'
-    require source "SELECT NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'ironpage_move')
-        AND to_regnamespace('ironpage_move') IS NULL" 'the source is part of another move, or of one that has failed: run give-up first'
+    require source "SELECT count(*) = 0 FROM pg_settings WHERE name ~ '^(statement|transaction|idle_in_transaction_session)_timeout$' AND reset_val <> '0'" \
+        'a timeout on the source would cancel the copy of a large table' \
+        'Set statement_timeout, idle_in_transaction_session_timeout and, from Postgres 17 on, transaction_timeout to 0 with ALTER ROLE CURRENT_USER SET.'
+    require source "SELECT to_regnamespace('ironpage_move') IS NULL" 'the source is part of another move: check SOURCE and TARGET' \
+        'If that move has failed, run give-up first.'
     require target 'SELECT count(*) = 0 FROM :relations r' "the target's database is not empty: create a new one"
 }
 
@@ -83,6 +108,12 @@ SELECT name || problem FROM :relations r JOIN pg_class c ON c.oid = id
         CASE WHEN kind = 'r' AND relreplident <> 'n' AND (indkey IS NULL OR EXISTS (SELECT FROM pg_attribute
             WHERE attrelid = id AND attgenerated <> '' AND (relreplident = 'f' OR attnum = ANY (indkey))))
             THEN ' has no key to replicate by' END,
+        CASE WHEN kind = 'r' AND relreplident = 'n' AND id IN (SELECT conrelid FROM pg_constraint
+            WHERE contype = 'f' AND NOT (confdeltype IN ('a', 'r') AND confupdtype IN ('a', 'r')))
+            THEN ' has no key to replicate by, but a foreign key that changes its rows' END,
+        CASE WHEN NOT relispartition AND id IN (SELECT inhrelid FROM pg_inherits) AND reltype IN (SELECT unnest(ARRAY[t.oid, typelem, typbasetype])
+            FROM pg_attribute JOIN pg_class u ON u.oid = attrelid JOIN pg_type t ON t.oid = atttypid WHERE u.relkind IN ('r', 'c'))
+            THEN ' inherits, and is the type of a column' END,
         CASE WHEN row_security_active(id) THEN ' hides rows from your role' END,
         CASE WHEN id IN (SELECT tgrelid FROM pg_trigger WHERE tgenabled IN ('A', 'R') UNION SELECT ev_class FROM pg_rewrite WHERE ev_enabled IN ('A', 'R'))
             THEN ' has a trigger or rule that would fire again' END,
@@ -162,13 +193,25 @@ name_what_stays() {
     names=$(on_source "SELECT string_agg(oid::regclass::text, ', ' ORDER BY oid) FROM pg_class WHERE relkind IN ('r', 'm') AND relpersistence <> 't'
         AND (oid >= 16384 AND oid NOT IN (SELECT id FROM :relations r) OR relname = 'pg_largeobject' AND EXISTS (SELECT FROM pg_largeobject_metadata))")
     [ -z "$names" ] || say "warning: the rows of these are not copied: $names"
+    on_source >&2 <<SQL
+SELECT format('warning: the database itself belongs to %s and has %s privileges on the source, and neither is copied',
+    datdba::regrole, coalesce(datacl::text, 'the default')) FROM pg_database WHERE datname = current_database() AND ($keeps_owners OR datacl IS NOT NULL);
+SELECT 'warning: these run with the rights of your role on the target: ' || string_agg(oid::regprocedure::text, ', ')
+    FROM $ROUTINES r WHERE prosecdef AND NOT $keeps_owners HAVING count(*) > 0;
+SQL
 }
 
 # ---- copy ----
 
+# A new function is open to everybody, also if the source's is not.
+dump_without_owners() {
+    dump_definitions --no-owner --no-privileges
+    on_source "SELECT format('REVOKE ALL ON ROUTINE %s FROM PUBLIC;', oid::regprocedure) FROM $ROUTINES r WHERE NOT has_function_privilege('public', oid, 'EXECUTE')"
+}
+
 load_definitions() {
     local load=(psql -d "$TARGET" -Xqw -v ON_ERROR_STOP=1 -o /dev/null -f "$scratch/definitions.sql") errors
-    if $keeps_owners; then dump_definitions; else dump_definitions --no-owner --no-privileges; fi >"$scratch/definitions.sql"
+    if $keeps_owners; then dump_definitions; else dump_without_owners; fi >"$scratch/definitions.sql"
     errors=$("${load[@]}" --single-transaction 2>&1) && return
     [[ $errors == *max_locks_per_transaction* ]] ||
         fail "the target does not take the source's definitions, and nothing has changed:" "${errors//"psql:$scratch/"/}"
@@ -176,24 +219,24 @@ load_definitions() {
     "${load[@]}" || fail "the target has only some of the source's definitions: create its database anew"
 }
 
-# Sets $slot, and fails unless the target follows this source.
-find_slot() {
-    require target 'SELECT count(*) = 0 FROM :ours o WHERE switched' 'the switch is done already: the next command is finish'
-    slot=$(on_target 'SELECT subslotname FROM :ours o WHERE subenabled')
-    [ -n "$slot" ] || fail 'the target does not follow: copy has not run, or its subscription was disabled'
+check_target_follows() {
+    require target 'SELECT NOT new FROM :ours o' 'the copy has not begun: run copy again'
+    require target 'SELECT NOT switched FROM :ours o' 'the switch is done already: the next command is finish'
+    require target 'SELECT subenabled FROM :ours o' "the target's subscription is disabled" \
+        'If you did that, enable it again. After a restore of the target, run give-up, and copy into a new database.'
     require source "SELECT count(*) = 1 FROM :slots s WHERE slot_name = :'slot' AND wal_status IS DISTINCT FROM 'lost'" \
-        "the source has no usable slot $slot: the target follows another database, or the slot is lost" \
-        'If it is lost, run give-up, and copy into a new database.'
+        "the source has lost the slot $slot: run give-up, and copy into a new database"
 }
 
 PROGRESS="SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*) FROM pg_subscription_rel JOIN :ours o ON o.oid = srsubid"
 
 await_copy() {
     local errors="SELECT coalesce(sum(sync_error_count + apply_error_count), 0) FROM pg_stat_subscription_stats JOIN :ours o ON o.oid = subid"
-    local hint="The target's log says why. The target tries again by itself, so fix the cause, and run copy again to wait."
+    local hint="The target's log says why."
     local before now progress shown='' waiting connected=$SECONDS
     before=$(on_target "$errors")
-    while progress=$(on_target "$PROGRESS") || fail 'the copy goes on when the target is back: run copy again to wait'; do
+    while true; do
+        progress=$(on_target "$PROGRESS")
         [ "$progress" = "$shown" ] || say "Copied ${progress/|/ of } tables."
         shown=$progress
         [ "${progress%|*}" != "${progress#*|}" ] || break
@@ -208,29 +251,42 @@ await_copy() {
     done
 }
 
-copy() {
-    local has_begun definitions
-    has_begun=$(on_target 'SELECT count(*) FROM :ours o')
-    if [ "$has_begun" = 0 ]; then
-        check_servers
-        definitions=$(fingerprint)
-        check_objects
-        check_row_security
-        check_settings
-        rehearse
-        load_definitions
-        after_failure='The copy has not begun. Run give-up, and copy into a new database.'
-        on_source "BEGIN; $PUBLISH
-            COMMENT ON PUBLICATION ironpage_move IS '$definitions'; COMMIT"
-        say 'The target has the definitions. The copy begins when the transactions that are open on the source have ended.'
-        slot=ironpage_move_$(date +%s)_$RANDOM
-        # If CREATE SUBSCRIPTION made the slot, it would wait for itself where both databases are on one server.
-        on_source "SELECT FROM pg_create_logical_replication_slot(:'slot', 'pgoutput')" >/dev/null
-        on_target "$SUBSCRIBE WITH (create_slot = false, slot_name = :'slot')"
-        after_failure=''
-    fi
-    find_slot
+begin_copy() {
+    local definitions
+    check_servers
+    definitions=$(fingerprint)
+    check_objects
+    check_row_security
+    check_settings
+    rehearse
     name_what_stays
+    load_definitions
+    after_failure='The copy has not begun. Run give-up, and copy into a new database.'
+    slot=ironpage_move_$(date +%s)_$RANDOM
+    on_source "BEGIN; CREATE SCHEMA ironpage_move; COMMENT ON SCHEMA ironpage_move IS :'slot'; $PUBLISH
+        COMMENT ON PUBLICATION ironpage_move IS '$definitions'; COMMIT"
+    on_target "BEGIN; $SUBSCRIBE WITH (create_slot = false, enabled = false, slot_name = :'slot');
+        COMMENT ON SUBSCRIPTION ironpage_move IS '$slot new'; COMMIT"
+}
+
+# If CREATE SUBSCRIPTION made the slot, it would wait for itself where both databases are on one server.
+create_slot() {
+    say 'The target has the definitions. The copy begins when the transactions that are open on the source have ended.'
+    after_failure='Run copy again to go on.'
+    on_source "SELECT pg_create_logical_replication_slot(:'slot', 'pgoutput') WHERE :'slot' NOT IN (SELECT slot_name FROM :slots s)" >/dev/null
+    on_target "BEGIN; ALTER SUBSCRIPTION ironpage_move ENABLE; COMMENT ON SUBSCRIPTION ironpage_move IS :'slot'; COMMIT"
+}
+
+copy() {
+    local is_new
+    slot=$(move_of_target)
+    [ -n "$slot" ] || begin_copy
+    after_failure=''
+    find_move
+    is_new=$(on_target 'SELECT new FROM :ours o')
+    [ "$is_new" = f ] || create_slot
+    check_target_follows
+    after_failure='The target goes on by itself when it can. Run copy again to wait.'
     await_copy
     on_target ANALYZE
     echo 'The target follows the source.'
@@ -252,7 +308,7 @@ check_target_is_complete() {
     definitions=$(fingerprint)
     require source "SELECT obj_description(oid, 'pg_publication') = '$definitions' FROM pg_publication WHERE pubname = 'ironpage_move'" \
         'definitions on the source have changed since the copy began, or this pg_dump has another version' \
-        'Run give-up, and copy into a new database. If you have made the same changes on the target, pass --accept-differences.'
+        'Run give-up, and copy into a new database. If you have made the same changes on the target, pass --accept-differences, which compares all rows.'
 }
 
 catch_up() {
@@ -268,7 +324,6 @@ catch_up() {
 refuse_writes() {
     on_source >/dev/null <<'SQL'
 SET lock_timeout = '20s';
-CREATE SCHEMA IF NOT EXISTS ironpage_move;
 CREATE OR REPLACE FUNCTION ironpage_move.refuse() RETURNS trigger LANGUAGE plpgsql
     AS $$ BEGIN RAISE read_only_sql_transaction USING MESSAGE = 'this database has moved'; END $$;
 ALTER DATABASE :"DBNAME" SET default_transaction_read_only = on;
@@ -288,7 +343,8 @@ SQL
 
 switch() {
     local views
-    find_slot
+    find_move
+    check_target_follows
     check_target_is_complete
     views=$(on_target "SELECT format('REFRESH MATERIALIZED VIEW %s;', oid::regclass) FROM pg_class WHERE relkind = 'm' ORDER BY oid")
     catch_up
@@ -297,8 +353,10 @@ switch() {
     # The application could change definitions until now.
     check_target_is_complete
     catch_up
+    # The same change can fill a column with other values on each side, as DEFAULT now() does.
+    if $accepts_differences; then compare >&2; fi
     copy_sequences
-    on_target "BEGIN; ALTER SUBSCRIPTION ironpage_move DISABLE; COMMENT ON SUBSCRIPTION ironpage_move IS 'switched'; COMMIT"
+    on_target "BEGIN; ALTER SUBSCRIPTION ironpage_move DISABLE; COMMENT ON SUBSCRIPTION ironpage_move IS '$slot switched'; COMMIT"
     [ -z "$views" ] || say 'Replication does not fill materialized views. Run this on the target:' "$views"
     echo 'The switch is done.'
 }
@@ -310,7 +368,8 @@ sums_of() {
 SET row_security = off; SET TimeZone = UTC; SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 1;
 SET bytea_output = hex; SET lc_monetary = 'C';
 SELECT format($$SELECT format('%%s has %%s rows, with the checksum %%s', %L, count(*),
-        coalesce(sum(hashtextextended(md5(convert_to(to_jsonb(t.*)::text, 'UTF8')), 0)), 0)) FROM ONLY %1$s t$$, name)
+        coalesce(sum(hashtextextended(md5(convert_to(to_json(ROW(%s))::text, 'UTF8')), 0)), 0)) FROM ONLY %1$s$$, name,
+        (SELECT string_agg(quote_ident(attname), ', ' ORDER BY convert_to(attname, 'UTF8')) FROM pg_attribute WHERE attrelid = id AND attnum > 0 AND NOT attisdropped))
     FROM :relations r WHERE kind = 'r' ORDER BY convert_to(name, 'UTF8') \gexec
 SQL
 }
@@ -323,18 +382,18 @@ compare() {
     echo 'The tables are equal.'
 }
 
-# This needs no connection to the source.
-drop_subscription() {
-    on_target "SELECT 'ALTER SUBSCRIPTION ironpage_move DISABLE', 'ALTER SUBSCRIPTION ironpage_move SET (slot_name = NONE)',
-        'DROP SUBSCRIPTION ironpage_move' FROM :ours o \\gexec"
+unsubscribe() {
+    on_target "BEGIN; SELECT 'ALTER SUBSCRIPTION ironpage_move DISABLE', 'ALTER SUBSCRIPTION ironpage_move SET (slot_name = NONE)',
+        'DROP SUBSCRIPTION ironpage_move' FROM :ours o \\gexec
+        COMMIT"
 }
 
-drop_publication() {
+unpublish() {
     local others
     others=$(on_source <<'SQL'
-SELECT format('DO $$ BEGIN PERFORM pg_terminate_backend(%s, 10000); END $$', active_pid) FROM :slots s WHERE slot_name ~ '^ironpage_move_' AND active \gexec
-SELECT format('DO $$ BEGIN PERFORM pg_drop_replication_slot(%L); END $$', slot_name) FROM :slots s WHERE slot_name ~ '^ironpage_move_' \gexec
 DROP PUBLICATION IF EXISTS ironpage_move;
+SELECT format('DO $$ BEGIN PERFORM pg_terminate_backend(%s, 10000); END $$', active_pid) FROM :slots s WHERE slot_name = :'slot' AND active \gexec
+SELECT format('DO $$ BEGIN PERFORM pg_drop_replication_slot(%L); END $$', slot_name) FROM :slots s WHERE slot_name = :'slot' \gexec
 SELECT slot_name FROM :slots s WHERE slot_name ~ '^pg_.*_sync_';
 SQL
     )
@@ -343,23 +402,34 @@ SQL
 
 finish() {
     require target 'SELECT count(*) = 0 FROM :ours o WHERE NOT switched' 'the switch is not done: run switch, or give-up'
-    drop_subscription
-    after_failure='The target does not need the source any more. If the source stays, run finish again, or its slot keeps WAL.'
-    require source "SELECT to_regnamespace('ironpage_move') IS NOT NULL" 'no switch has run on this source'
-    drop_publication
+    on_source '' || fail 'run finish again when the source is back, or drop-subscription if it is gone for good'
+    find_move
+    unpublish
+    unsubscribe
     echo 'The move is finished. The source refuses writes.'
 }
 
 give_up() {
-    # The source comes first, because the target may be gone.
+    local of_target
+    slot=$(move_of_source) || fail 'run give-up again when the source is back, or drop-subscription if it is gone for good'
+    of_target=$(PGCONNECT_TIMEOUT=10 move_of_target) || say 'warning: if the target comes back, run drop-subscription.'
+    [ -z "$of_target" ] || [ "$of_target" = "$slot" ] || refuse_other_move
+    [ -n "$slot" ] || fail 'the source is part of no move, so there is nothing to give up: check SOURCE and TARGET'
+    after_failure='Run give-up again.'
     on_source <<'SQL'
-SELECT format('ALTER DATABASE %I RESET default_transaction_read_only', current_database()) WHERE to_regnamespace('ironpage_move') IS NOT NULL \gexec
+SELECT format('ALTER DATABASE %I RESET default_transaction_read_only', current_database()) WHERE to_regproc('ironpage_move.refuse') IS NOT NULL \gexec
 SELECT format('DROP TRIGGER ironpage_move ON %s', tgrelid::regclass) FROM pg_trigger WHERE tgname = 'ironpage_move' \gexec
-DROP SCHEMA IF EXISTS ironpage_move CASCADE;
 SQL
-    drop_subscription || say 'warning: the target may still have its subscription. Run give-up again when the target is back.'
-    drop_publication
+    [ -z "$of_target" ] || unsubscribe
+    unpublish
+    on_source 'DROP SCHEMA ironpage_move CASCADE'
     echo 'The source takes writes from new sessions. Another copy needs an empty target.'
+}
+
+drop_subscription() {
+    require target 'SELECT count(*) = 1 FROM :ours o' 'the target is part of no move'
+    unsubscribe
+    echo 'The subscription is dropped. If the source still has its slot, that keeps WAL.'
 }
 
 # ---- the command line ----
@@ -373,7 +443,7 @@ for option in "${@:2}"; do
     esac
 done
 case $command in
-    copy | switch | compare | finish | give-up) ;;
+    copy | switch | compare | finish | give-up | drop-subscription) ;;
     -h | --help | help) usage; exit ;;
     *) usage >&2; exit 2 ;;
 esac
@@ -383,4 +453,5 @@ esac
 type psql pg_dump >/dev/null || fail "put Postgres's client programs into PATH"
 scratch=$(mktemp -d)
 trap 'status=$?; rm -rf "$scratch"; [ $status = 0 ] || { [ -z "$after_failure" ] || say "$after_failure"; exit 1; }' EXIT
+trap 'exit 1' INT TERM
 "${command/-/_}"

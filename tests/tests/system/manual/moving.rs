@@ -30,6 +30,7 @@ enum Step {
     Compare,
     Finish,
     GiveUp,
+    DropSubscription,
 }
 
 struct Move<'a> {
@@ -41,7 +42,7 @@ struct Move<'a> {
 impl Move<'_> {
     fn try_with(&self, step: Step, options: &str) -> Output {
         let page = read(PAGE);
-        let command = page.lines().filter(|line| line.starts_with("bash move-database.sh ")).nth(step as usize).unwrap();
+        let command = page.split(['\n', '`']).filter(|it| it.starts_with("bash move-database.sh ")).nth(step as usize).unwrap();
         let mut shell = Command::new("timeout");
         shell.args(["120", "bash", "-c", &format!("{command} {options}")]).current_dir(repository().join("docs/guides"));
         shell.envs([("SOURCE", self.source), ("TARGET", self.target)]);
@@ -115,7 +116,7 @@ impl Move<'_> {
     /// Returns the number of commits that the application has made on the source, which it reaches at `address`.
     fn beside_an_application(&self, address: &str, options: &str, after_the_switch: impl FnOnce() + Send) -> u32 {
         let Move { platform, source, target } = *self;
-        self.refuses(Step::Switch, "the target does not follow");
+        self.refuses(Step::Switch, "the target is part of no move");
         let (commits, mut idle) = (AtomicU32::new(0), platform.session(address));
         idle.must("select 1");
         // Some drivers begin each transaction like this, so a read-only default does not stop them.
@@ -241,6 +242,13 @@ fn a_failed_copy_changes_nothing_or_can_be_continued() {
     Move { target: &format!("{old}?"), ..moving }.refuses(Step::Copy, "is not empty");
     Move { source: "", ..moving }.fails(Step::Copy, "", "export SOURCE and TARGET");
     stock.sql("alter database new set app.small = on");
+    sql("begin; select pg_current_xact_id(); prepare transaction 'open'");
+    std::thread::scope(|scope| {
+        scope.spawn(|| moving.refuses(Step::Copy, "Run copy again to go on."));
+        let cancel = "select pg_cancel_backend(active_pid) from pg_replication_slots";
+        wait_until("the slot waits for the open transaction", MINUTE, || stock.sql(cancel) == "t");
+    });
+    sql("rollback prepared 'open'");
     moving.refuses(Step::Copy, "the tables that it lacks:\npublic.t\n");
     moving.refuses(Step::Switch, "the target has copied 0 of 1 tables");
     stock.sql("alter database new reset app.small");
@@ -253,8 +261,8 @@ fn a_failed_copy_changes_nothing_or_can_be_continued() {
 fn the_switch_refuses_a_source_whose_columns_have_changed() {
     let (stock, [old, new]) = stock_server("move-changes", "");
     let moving = Move { platform: Platform::shared(), source: &old, target: &new };
-    stock.sql_in("old", "create role app; create table t(id int primary key, n int); alter table t owner to app");
-    stock.sql_in("old", "insert into t values (1, 1)");
+    stock.sql_in("old", "create role app; create table t(id int primary key, n int, j json); alter table t owner to app");
+    stock.sql_in("old", r#"insert into t values (1, 1, '"\u0000"')"#);
     moving.run(Step::Copy, "--keep-owners", FOLLOWS);
     assert_eq!(stock.sql_in("new", "select tableowner from pg_tables where tablename = 't'"), "app");
     // The first change leaves the dump as it was, and replication sees neither.
@@ -264,6 +272,65 @@ fn the_switch_refuses_a_source_whose_columns_have_changed() {
         moving.refuses(Step::Switch, "definitions on the source have changed");
         stock.sql_in("new", change);
     }
+    for database in ["old", "new"] {
+        stock.sql_in(database, "alter table t add token uuid default gen_random_uuid()");
+    }
+    moving.fails(Step::Switch, ACCEPT, "these tables differ");
+    stock.sql_in("new", &format!("update t set token = '{}'", stock.sql_in("old", "select token from t")));
     moving.run(Step::Switch, ACCEPT, SWITCHED);
-    moving.run(Step::Compare, "", "The tables are equal.");
+}
+
+#[test]
+fn a_command_with_the_wrong_database_leaves_all_moves_alone() {
+    let (stock, [old, new]) = stock_server("move-mixed-up", "");
+    let first = Move { platform: Platform::shared(), source: &old, target: &new };
+    let [newer, missing, unrelated] = ["/newer", "/missing", "/postgres"].map(|database| new.replace("/new", database));
+    stock.sql("create database newer");
+    stock.sql_in("old", "create table t(id int primary key)");
+    first.run(Step::Copy, "", FOLLOWS);
+    Move { source: &unrelated, ..first }.fails(Step::GiveUp, "", "this source has no part in");
+    Move { source: &new, target: &old, ..first }.fails(Step::GiveUp, "", "the source is part of no move");
+    Move { target: &unrelated, ..first }.fails(Step::Finish, "", "the target is part of no move");
+    first.run(Step::Switch, "", SWITCHED);
+    Move { target: &missing, ..first }.run(Step::GiveUp, "", GIVEN_UP);
+    stock.sql_in("old", "insert into t values (1)");
+
+    let second = Move { target: &newer, ..first };
+    second.run(Step::Copy, "", FOLLOWS);
+    second.run(Step::Switch, "", SWITCHED);
+    for step in [Step::Switch, Step::Finish, Step::GiveUp] {
+        first.fails(step, "", "this source has no part in");
+    }
+    first.run(Step::DropSubscription, "", "The subscription is dropped.");
+    assert_eq!(stock.sql_in("old", &format!("select ({SLOTS}), current_setting('transaction_read_only')")), "1|on");
+    assert_eq!(stock.sql("select count(*) from pg_subscription"), "1");
+}
+
+#[test]
+fn the_copy_refuses_what_would_break_the_source_or_change_values() {
+    let (stock, [old, new]) = stock_server("move-unfit", "");
+    let moving = Move { platform: Platform::shared(), source: &old, target: &new };
+    let sql = |sql| stock.sql_in("old", sql);
+    sql(
+        "create table t(id int primary key); create table child(primary key (id)) inherits (t); create table log(id int references t on delete cascade, old child[])",
+    );
+    sql("alter table log replica identity nothing; alter database old set statement_timeout = '1h'");
+    moving.refuses(Step::Copy, "a timeout on the source");
+    sql("alter database old reset statement_timeout");
+    moving.refuses(
+        Step::Copy,
+        "child inherits, and is the type of a column\npublic.log has no key to replicate by, but a foreign key",
+    );
+}
+
+#[test]
+fn a_private_function_stays_private_on_the_target() {
+    let (stock, [old, new]) = stock_server("move-private", "");
+    stock.sql_in(
+        "old",
+        "create function secret() returns int security definer return 1; revoke all on function secret from public",
+    );
+    let warnings = Move { platform: Platform::shared(), source: &old, target: &new }.run(Step::Copy, "", FOLLOWS);
+    assert!(warnings.contains("run with the rights of your role on the target: public.secret()"), "{warnings}");
+    assert_eq!(stock.sql_in("new", "select has_function_privilege('public', 'secret()', 'execute')"), "f");
 }
