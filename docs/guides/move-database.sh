@@ -37,12 +37,14 @@ SUBSCRIPTIONS="(SELECT s.oid, subname, subenabled, subslotname FROM pg_subscript
 OURS="(SELECT s.*, split_part(note, ' ', 1) AS move, note LIKE '% new' AS new, note LIKE '% switched' AS switched
     FROM $SUBSCRIPTIONS s, coalesce(obj_description(oid, 'pg_subscription'), '?') note WHERE subname = 'ironpage_move')"
 SLOTS="(SELECT * FROM pg_replication_slots WHERE database = current_database())"
+# The key of an advisory lock: "iron" in ASCII.
+LOCK=1769107310
 
 # Runs the statements $2, or those of standard input, on the server $1.
 run() {
     if [ $# = 2 ]; then printf '%s\n' "$2"; else cat; fi |
         psql -d "$1" -XAtqw -v ON_ERROR_STOP=1 -v relations="$RELATIONS" -v subscriptions="$SUBSCRIPTIONS" -v ours="$OURS" \
-            -v slots="$SLOTS" -v slot="${slot:-}" -c "$SESSION" -f - 2>&1 >&3 | sed 's/^psql:<stdin>:[0-9]*: //' >&2
+            -v slots="$SLOTS" -v slot="${slot:-}" -v lock=$LOCK -c "$SESSION" -f - 2>&1 >&3 | sed 's/^psql:<stdin>:[0-9]*: //' >&2
 } 3>&1
 on_source() { run "$SOURCE" "$@"; }
 on_target() { run "$TARGET" "$@"; }
@@ -54,6 +56,18 @@ require() {
     local holds
     holds=$("on_$1" "$2")
     [ "$holds" = t ] || fail "${@:3}"
+}
+
+# Keeps a second command off this source until the script ends.
+lock_source() {
+    local holder
+    on_source '' || fail 'try again when the source is back. If it is gone for good, drop-subscription frees the target'
+    coproc LOCKER { exec psql -d "$SOURCE" -XAtqw -v ON_ERROR_STOP=1; }
+    exec 4<&"${LOCKER[0]}" 5>&"${LOCKER[1]}"
+    echo "SET idle_session_timeout = 0; SELECT CASE WHEN pg_try_advisory_lock($LOCK) THEN 'none' ELSE
+        (SELECT min(pid)::text FROM pg_locks l JOIN pg_database d ON d.oid = database WHERE datname = current_database() AND locktype = 'advisory' AND objid = $LOCK) END;" >&5
+    read -r holder <&4 || fail 'the source does not answer: try again'
+    [ "$holder" = none ] || fail "another command of this script is running on the source, in the session with pid $holder: wait for it, or interrupt it"
 }
 
 move_of_source() { on_source "SELECT coalesce(obj_description(oid, 'pg_namespace'), '?') FROM pg_namespace WHERE nspname = 'ironpage_move'"; }
@@ -148,11 +162,13 @@ SQL
 # Prints what decides the results of queries and is in no dump, with one spelling for equal values.
 settings_of() {
     "on_$1" <<'SQL'
+\set names '\'{TimeZone,DateStyle,IntervalStyle,lc_monetary,lc_numeric,lc_time,search_path,default_text_search_config,default_transaction_isolation,standard_conforming_strings,bytea_output,array_nulls}\''
 SELECT name || ' = ' || CASE WHEN name = 'TimeZone' THEN regexp_replace(value, '^(Etc/)?(UTC|GMT)$', 'UTC')
         WHEN name ~ '^lc_(monetary|numeric|time)' AND value ~ '^(C|POSIX)(\.|$)' THEN 'C'
         ELSE regexp_replace(regexp_replace(value, '\.utf-?8', '.UTF-8', 'i'), '^POSIX$', 'C') END
-    FROM (SELECT name, reset_val FROM pg_settings WHERE name IN ('TimeZone', 'DateStyle', 'IntervalStyle', 'lc_monetary', 'lc_numeric', 'lc_time',
-            'search_path', 'default_text_search_config', 'default_transaction_isolation', 'standard_conforming_strings', 'bytea_output')
+    FROM (SELECT name, reset_val FROM pg_settings WHERE name = ANY (:names)
+        UNION ALL SELECT format('%s of role %s', option_name, setrole::regrole), option_value FROM pg_db_role_setting, pg_options_to_table(setconfig)
+            WHERE option_name = ANY (:names) AND setrole >= 16384 AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
         UNION ALL SELECT p.* FROM pg_database d, to_jsonb(d) j, LATERAL (VALUES
             ('encoding', pg_encoding_to_char(encoding)::text), ('lc_collate', datcollate), ('lc_ctype', datctype),
             ('locale provider', concat_ws(' ', CASE datlocprovider WHEN 'c' THEN 'libc' WHEN 'i' THEN 'icu' ELSE 'builtin' END,
@@ -172,7 +188,7 @@ check_settings() {
     [ "$source" != "$target" ] || return 0
     say 'These settings differ, so queries can give other results on the target:' "$(differences "$source" "$target")"
     $accepts_differences || fail "the target's settings are not the source's" \
-        'CREATE DATABASE chooses the encoding, lc_collate, lc_ctype and the provider, and ALTER DATABASE ... SET the others.' \
+        'CREATE DATABASE chooses the encoding, lc_collate, lc_ctype and the provider, and ALTER DATABASE or ALTER ROLE ... SET the others.' \
         'If you want the differences, pass --accept-differences.'
 }
 
@@ -188,17 +204,25 @@ rehearse() {
         fail "the target's server cannot subscribe to \$SOURCE"
 }
 
-name_what_stays() {
+name_empty_tables() {
     local names
     names=$(on_source "SELECT string_agg(oid::regclass::text, ', ' ORDER BY oid) FROM pg_class WHERE relkind IN ('r', 'm') AND relpersistence <> 't'
         AND (oid >= 16384 AND oid NOT IN (SELECT id FROM :relations r) OR relname = 'pg_largeobject' AND EXISTS (SELECT FROM pg_largeobject_metadata))")
     [ -z "$names" ] || say "warning: the rows of these are not copied: $names"
+}
+
+name_other_rights() {
     on_source >&2 <<SQL
 SELECT format('warning: the database itself belongs to %s and has %s privileges on the source, and neither is copied',
     datdba::regrole, coalesce(datacl::text, 'the default')) FROM pg_database WHERE datname = current_database() AND ($keeps_owners OR datacl IS NOT NULL);
 SELECT 'warning: these run with the rights of your role on the target: ' || string_agg(oid::regprocedure::text, ', ')
     FROM $ROUTINES r WHERE prosecdef AND NOT $keeps_owners HAVING count(*) > 0;
+SELECT 'warning: without --keep-owners, the target has default privileges, also where the source has revoked one' WHERE NOT $keeps_owners;
+SELECT format('warning: your role cannot read the options of the user mapping for %I on %I, so they are not copied', usename, srvname)
+    FROM pg_user_mappings WHERE umoptions IS NULL AND NOT current_setting('is_superuser')::bool;
 SQL
+    on_target "SELECT 'warning: ALTER DEFAULT PRIVILEGES on the target adds to the privileges that are copied'
+        WHERE $keeps_owners AND EXISTS (SELECT FROM pg_default_acl)" >&2
 }
 
 # ---- copy ----
@@ -225,7 +249,8 @@ check_target_follows() {
     require target 'SELECT subenabled FROM :ours o' "the target's subscription is disabled" \
         'If you did that, enable it again. After a restore of the target, run give-up, and copy into a new database.'
     require source "SELECT count(*) = 1 FROM :slots s WHERE slot_name = :'slot' AND wal_status IS DISTINCT FROM 'lost'" \
-        "the source has lost the slot $slot: run give-up, and copy into a new database"
+        "this source has no usable slot $slot: check that SOURCE is no copy or branch of the real one" \
+        'If the real one has lost its slot, run give-up, and copy into a new database.'
 }
 
 PROGRESS="SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*) FROM pg_subscription_rel JOIN :ours o ON o.oid = srsubid"
@@ -259,7 +284,8 @@ begin_copy() {
     check_row_security
     check_settings
     rehearse
-    name_what_stays
+    name_empty_tables
+    name_other_rights
     load_definitions
     after_failure='The copy has not begun. Run give-up, and copy into a new database.'
     slot=ironpage_move_$(date +%s)_$RANDOM
@@ -327,8 +353,9 @@ SET lock_timeout = '20s';
 CREATE OR REPLACE FUNCTION ironpage_move.refuse() RETURNS trigger LANGUAGE plpgsql
     AS $$ BEGIN RAISE read_only_sql_transaction USING MESSAGE = 'this database has moved'; END $$;
 ALTER DATABASE :"DBNAME" SET default_transaction_read_only = on;
-SELECT pg_terminate_backend(pid) FROM pg_stat_activity JOIN pg_roles r ON r.oid = usesysid WHERE datname = current_database()
-    AND backend_type = 'client backend' AND pid <> pg_backend_pid() AND (NOT rolsuper OR current_setting('is_superuser')::bool);
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity a JOIN pg_roles r ON r.oid = usesysid WHERE datname = current_database()
+    AND backend_type = 'client backend' AND pid <> pg_backend_pid() AND (NOT rolsuper OR current_setting('is_superuser')::bool)
+    AND NOT EXISTS (SELECT FROM pg_locks l WHERE l.pid = a.pid AND locktype = 'advisory' AND objid = :lock);
 SELECT format('CREATE OR REPLACE TRIGGER ironpage_move BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s
         EXECUTE FUNCTION ironpage_move.refuse(); ALTER TABLE ONLY %1$s ENABLE ALWAYS TRIGGER ironpage_move', name)
     FROM :relations r WHERE kind <> 'S' \gexec
@@ -347,6 +374,7 @@ switch() {
     check_target_follows
     check_target_is_complete
     views=$(on_target "SELECT format('REFRESH MATERIALIZED VIEW %s;', oid::regclass) FROM pg_class WHERE relkind = 'm' ORDER BY oid")
+    name_empty_tables
     catch_up
     after_failure='The source may refuse writes now. Fix the cause and run switch again, or run give-up.'
     refuse_writes
@@ -376,6 +404,9 @@ SQL
 
 compare() {
     local source target
+    source=$(move_of_source)
+    [ -n "$source" ] || fail 'the source is part of no move: check SOURCE and TARGET'
+    require target "SELECT to_regnamespace('ironpage_move') IS NULL" 'the target is the source of a move: check SOURCE and TARGET'
     source=$(sums_of source)
     target=$(sums_of target)
     [ "$source" = "$target" ] || fail 'these tables differ:' "$(differences "$source" "$target")"
@@ -402,25 +433,42 @@ SQL
 
 finish() {
     require target 'SELECT count(*) = 0 FROM :ours o WHERE NOT switched' 'the switch is not done: run switch, or give-up'
-    on_source '' || fail 'run finish again when the source is back, or drop-subscription if it is gone for good'
     find_move
+    require source "SELECT count(*) = 1 FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase
+        WHERE datname = current_database() AND setrole = 0 AND 'default_transaction_read_only=on' = ANY (setconfig)" \
+        'the source takes writes again, perhaps because give-up was interrupted: run give-up'
+    require source "SELECT :'slot' IN (SELECT slot_name FROM :slots s) OR 'ironpage_move' NOT IN (SELECT pubname FROM pg_publication)" \
+        "this source lacks the slot $slot: check that SOURCE is no copy or branch of the real one" 'If the real one has lost its slot, run drop-subscription.'
     unpublish
     unsubscribe
     echo 'The move is finished. The source refuses writes.'
 }
 
 give_up() {
-    local of_target
-    slot=$(move_of_source) || fail 'run give-up again when the source is back, or drop-subscription if it is gone for good'
-    of_target=$(PGCONNECT_TIMEOUT=10 move_of_target) || say 'warning: if the target comes back, run drop-subscription.'
+    local of_target has_slot=f
+    slot=$(move_of_source)
+    if ! of_target=$(PGCONNECT_TIMEOUT=10 move_of_target); then
+        say 'warning: if the target comes back, run drop-subscription.'
+    elif [ -z "$of_target" ]; then
+        require source "SELECT :'slot' NOT IN (SELECT slot_name FROM :slots s)" "the source's move has another target: check SOURCE and TARGET" \
+            "If that target has no subscription any more, run SELECT pg_drop_replication_slot('$slot') on the source, and give-up again."
+    fi
     [ -z "$of_target" ] || [ "$of_target" = "$slot" ] || refuse_other_move
-    [ -n "$slot" ] || fail 'the source is part of no move, so there is nothing to give up: check SOURCE and TARGET'
+    [[ $slot == ironpage_move_* ]] || fail 'the source is part of no move, so there is nothing to give up: check SOURCE and TARGET'
+    if [ -n "$of_target" ]; then
+        has_slot=$(on_source "SELECT :'slot' IN (SELECT slot_name FROM :slots s)")
+        [ "$has_slot" = t ] || say 'warning: this source lacks the slot, so the target keeps its subscription.' \
+            'Unless SOURCE is a copy or branch of the real one, run drop-subscription.'
+    fi
     after_failure='Run give-up again.'
     on_source <<'SQL'
 SELECT format('ALTER DATABASE %I RESET default_transaction_read_only', current_database()) WHERE to_regproc('ironpage_move.refuse') IS NOT NULL \gexec
+-- Writes work from here on. A drop waits for all readers of its table, and new queries wait behind it.
+CREATE OR REPLACE FUNCTION ironpage_move.refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN NULL; END $$;
+SET lock_timeout = '3s';
 SELECT format('DROP TRIGGER ironpage_move ON %s', tgrelid::regclass) FROM pg_trigger WHERE tgname = 'ironpage_move' \gexec
 SQL
-    [ -z "$of_target" ] || unsubscribe
+    [ "$has_slot" = f ] || unsubscribe
     unpublish
     on_source 'DROP SCHEMA ironpage_move CASCADE'
     echo 'The source takes writes from new sessions. Another copy needs an empty target.'
@@ -454,4 +502,5 @@ type psql pg_dump >/dev/null || fail "put Postgres's client programs into PATH"
 scratch=$(mktemp -d)
 trap 'status=$?; rm -rf "$scratch"; [ $status = 0 ] || { [ -z "$after_failure" ] || say "$after_failure"; exit 1; }' EXIT
 trap 'exit 1' INT TERM
+[[ $command == compare || $command == drop-subscription ]] || lock_source
 "${command/-/_}"

@@ -203,7 +203,7 @@ fn the_guide_moves_a_database_into_a_project_and_out_again() {
     inward.refuses(Step::Copy, " BYPASSRLS;");
     platform.sql(&uri, "alter role current_user bypassrls");
     stock.sql("alter database old set timezone = 'Asia/Tokyo'");
-    inward.refuses(Step::Copy, "source: TimeZone = Asia/Tokyo\n  target: TimeZone = UTC");
+    inward.refuses(Step::Copy, "on the target:\n  source: TimeZone = Asia/Tokyo\n  target: TimeZone = UTC\nerror: ");
     let mut commits = inward.beside_an_application(&old, ACCEPT, || ());
 
     let change = json!({ "set": [{ "name": LOGICAL.0, "value": LOGICAL.1 }] });
@@ -245,8 +245,10 @@ fn a_failed_copy_changes_nothing_or_can_be_continued() {
     sql("begin; select pg_current_xact_id(); prepare transaction 'open'");
     std::thread::scope(|scope| {
         scope.spawn(|| moving.refuses(Step::Copy, "Run copy again to go on."));
-        let cancel = "select pg_cancel_backend(active_pid) from pg_replication_slots";
-        wait_until("the slot waits for the open transaction", MINUTE, || stock.sql(cancel) == "t");
+        wait_until("the slot waits for the open transaction", MINUTE, || stock.sql(SLOTS) == "1");
+        let second = moving.try_with(Step::GiveUp, "");
+        stock.sql("select pg_cancel_backend(active_pid) from pg_replication_slots");
+        assert!(String::from_utf8_lossy(&second.stderr).contains("another command of this script is running"), "{second:?}");
     });
     sql("rollback prepared 'open'");
     moving.refuses(Step::Copy, "the tables that it lacks:\npublic.t\n");
@@ -291,13 +293,26 @@ fn a_command_with_the_wrong_database_leaves_all_moves_alone() {
     Move { source: &unrelated, ..first }.fails(Step::GiveUp, "", "this source has no part in");
     Move { source: &new, target: &old, ..first }.fails(Step::GiveUp, "", "the source is part of no move");
     Move { target: &unrelated, ..first }.fails(Step::Finish, "", "the target is part of no move");
+    Move { target: &unrelated, ..first }.fails(Step::GiveUp, "", "the source's move has another target");
     first.run(Step::Switch, "", SWITCHED);
+    // The first statement of give-up.
+    stock.sql("alter database old reset default_transaction_read_only");
+    first.fails(Step::Finish, "", "the source takes writes again");
     Move { target: &missing, ..first }.run(Step::GiveUp, "", GIVEN_UP);
     stock.sql_in("old", "insert into t values (1)");
 
     let second = Move { target: &newer, ..first };
     second.run(Step::Copy, "", FOLLOWS);
     second.run(Step::Switch, "", SWITCHED);
+    let clone = new.replace("/new", "/clone");
+    wait_until("nobody uses the source", MINUTE, || {
+        stock.sql("select count(*) from pg_stat_activity where datname = 'old'") == "0"
+    });
+    stock.sql("create database clone template old");
+    stock.sql("alter database clone set default_transaction_read_only = on");
+    Move { source: &clone, ..second }.fails(Step::Finish, "", "no copy or branch of the real one");
+    Move { source: &clone, ..second }.run(Step::GiveUp, "", GIVEN_UP);
+    Move { target: &format!("{old}?"), ..second }.fails(Step::Compare, "", "check SOURCE and TARGET");
     for step in [Step::Switch, Step::Finish, Step::GiveUp] {
         first.fails(step, "", "this source has no part in");
     }
@@ -321,6 +336,8 @@ fn the_copy_refuses_what_would_break_the_source_or_change_values() {
         Step::Copy,
         "child inherits, and is the type of a column\npublic.log has no key to replicate by, but a foreign key",
     );
+    sql("drop table log; create role app; alter role app in database old set search_path = app");
+    moving.refuses(Step::Copy, "source: search_path of role app = app");
 }
 
 #[test]
