@@ -1,9 +1,10 @@
 //! The pages on a followed server's disk are those that its WAL gives, and any other page is named.
 
-use super::{Load, source, wait_level, wait_state};
+use super::{LONG, Load, number, source, wait_level, wait_state};
 use ironpage_tests::stock::Stock;
-use ironpage_tests::{Cluster, Session, Tenant};
+use ironpage_tests::{Cluster, Session, Tenant, wait_until};
 use serde::Deserialize;
+use serde_json::Value;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,11 +49,11 @@ const KINDS: [&str; 10] = [
     "create database copied strategy file_copy",
 ];
 
-/// Statements that change files while these are compared.
+/// Statements that change files while these are compared. The data does not grow from round to round.
 const MEANWHILE: [&str; 12] = [
-    "update kinds set word = word || 'x', numbers = numbers || 7 where id % 7 = 0",
+    "update kinds set word = reverse(word), numbers = numbers[1:2] || (random() * 99)::int where id % 7 = 0",
     "insert into kinds (word, numbers, span, day) select g, array[g], int4range(g, g + 3), now() from generate_series(1, 900) g",
-    "delete from kinds where id % 11 = 0",
+    "delete from kinds where id % 11 = 0 or id between 5001 and (select max(id) - 2000 from kinds)",
     "vacuum kinds",
     "create table brief as select g, repeat('y', 500) from generate_series(1, 3000) g",
     "create index on brief using gist (int4range(g, g + 1))",
@@ -69,6 +70,16 @@ fn verify(cluster: &Cluster, status: i32, more: &[&str]) -> Report {
     let [said, told] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     assert_eq!(output.status.code(), Some(status), "{said}\n{told}");
     serde_json::from_str(&said).unwrap_or_else(|error| panic!("{error}: {said}\n{told}"))
+}
+
+/// Nothing slows a followed server down, and it can write WAL faster than the pageserver's default disk budget takes it.
+/// Each comparison would then wait longer than the last.
+fn wait_for_ingest(cluster: &Cluster, stock: &Stock) {
+    let end = number(&stock.sql("select pg_current_wal_flush_lsn()"));
+    wait_until("the pageserver has ingested the WAL", LONG, || {
+        let branch: Value = serde_json::from_str(&cluster.http("GET", "/v1/tenants/prod/branches/main", "").body).unwrap();
+        branch["last_record_lsn"].as_str().is_some_and(|ingested| number(ingested) + (16 << 20) >= end)
+    });
 }
 
 /// The first file of a relation, for a test that damages it.
@@ -99,6 +110,9 @@ fn a_busy_server_has_what_its_wal_gives() {
             for statement in MEANWHILE.iter().cycle().take_while(|_| !is_over.load(Ordering::Relaxed)) {
                 // A statement may fail, for example because it waited for another one.
                 let _ = stock.client("psql").args(["-XAtq", "-d", "postgres", "-c", statement]).output();
+                if *statement == "checkpoint" {
+                    wait_for_ingest(&cluster, &stock);
+                }
             }
         });
         let verify = ["verify", "--tenant", "prod", "--database", "postgres", "--json"];
