@@ -62,9 +62,10 @@ pub struct Cluster {
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Each cluster takes 40 ports, and each test process has 100 such ranges.
-const PORTS: u16 = 40;
-const RANGES: u16 = 100;
+/// Each cluster takes 120 ports: further pageservers count down from 99, and the endpoints of an installed cluster have their
+/// metrics 100 above their ports. Each test process has 50 such ranges.
+const PORTS: u16 = 120;
+const RANGES: u16 = 50;
 
 /// The ranges that this process's clusters have, by first port; a cluster that is down keeps its ports. And the number of the
 /// range to try next, so that a range rests before another cluster gets it.
@@ -72,7 +73,7 @@ static TAKEN: Mutex<(BTreeSet<u16>, u16)> = Mutex::new((BTreeSet::new(), 0));
 
 /// The first port of a free range. Each process begins at another place, below the ephemeral ports.
 fn take_ports() -> u16 {
-    let first = 12_000 + (std::process::id() % 400) as u16 * PORTS;
+    let first = 12_000 + (std::process::id() % 120) as u16 * PORTS;
     let mut guard = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
     let (taken, next) = &mut *guard;
     loop {
