@@ -1,5 +1,5 @@
 /*
- * decoding.c: lets logical decoding see only WAL that a quorum has, and chooses the output plugins that it may load.
+ * decoding.c: lets logical decoding see only WAL that a quorum has, keeps it from skipping changes, and chooses the output plugins that it may load.
  *
  * Walsenders and SQL functions decode WAL as soon as it is flushed locally. If this endpoint is lost then, its successor writes
  * other records at those LSNs. Waiting only at commits would not do: keepalives report the end of any decoded record, and a
@@ -13,6 +13,7 @@
 #include "replication/decode.h"
 #include "replication/logical.h"
 #include "replication/slot.h"
+#include "replication/snapbuild.h"
 #include "utils/guc.h"
 
 /* Recent minor releases only load the plugins that this setting names (StartupDecodingContext, replication/logical/logical.c). */
@@ -22,6 +23,25 @@
 static const char *const plugins[] = {"pgoutput", "test_decoding", "wal2json"};
 
 static void (*stock_decode[RM_N_BUILTIN_IDS]) (LogicalDecodingContext *context, XLogRecordBuffer *buffer);
+
+/*
+ * Without its file in pg_logical/snapshots, Postgres builds a slot's snapshot anew, and skips all commits until it has one
+ * (SnapBuildCommitTxn, snapbuild.c). An intact slot has its snapshot before it gets to changes that are not confirmed.
+ */
+static void
+refuse_gap(LogicalDecodingContext *context, XLogRecPtr lsn)
+{
+	ReplicationSlotPersistentData *slot = &context->slot->data;
+
+	/* A slot that is being created has no position yet. */
+	if (slot->confirmed_flush == InvalidXLogRecPtr || lsn < slot->confirmed_flush ||
+		SnapBuildCurrentState(context->snapshot_builder) == SNAPBUILD_CONSISTENT)
+		return;
+	ereport(ERROR,
+			(errcode(ERRCODE_DATA_CORRUPTED),
+			 errmsg("replication slot \"%s\" would skip changes, because its file in pg_logical/snapshots is missing", NameStr(slot->name)),
+			 errhint("Drop the slot, and copy the data to its subscriber again.")));
+}
 
 static void
 decode(LogicalDecodingContext *context, XLogRecordBuffer *buffer)
@@ -35,6 +55,7 @@ decode(LogicalDecodingContext *context, XLogRecordBuffer *buffer)
 	else
 		/* LogicalDecodingProcessRecord (replication/logical/decode.c) does the same. */
 		ReorderBufferProcessXid(context->reorder, XLogRecGetXid(buffer->record), buffer->origptr);
+	refuse_gap(context, buffer->origptr);
 }
 
 /* Earlier minor releases let a role with REPLICATION name any file as its plugin. */

@@ -45,7 +45,13 @@ fn message(change: &Change, name: &str, state: &[u8]) -> Result<Option<Vec<u8>>,
             let Change { is_lost, restart_lsn, confirmed_lsn, limit_bytes, .. } = *change;
             let position = Position { is_lost, restart_lsn: Lsn(restart_lsn), confirmed_lsn: Lsn(confirmed_lsn), limit_bytes };
             // A new slot has no snapshot yet. Decoding then builds one from WAL, as the slot's creation did.
-            let snapshot = read(&slots::snapshot_path(position.restart_lsn))?.unwrap_or_default();
+            let file = slots::snapshot_path(position.restart_lsn);
+            let snapshot = match read(&file)? {
+                Some(snapshot) if slots::is_intact(&snapshot) => snapshot,
+                // The branch keeps its good copy, which the next start uses.
+                Some(_) if !is_lost => return Err(format!("\"{file}\" is damaged: stop the endpoint, and start it again")),
+                _ => Vec::new(),
+            };
             Some(Slot { position, state, snapshot: &snapshot }.encode().ok_or("its file does not match its checksum")?)
         }
     };

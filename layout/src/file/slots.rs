@@ -126,9 +126,9 @@ impl<'a> Slot<'a> {
     }
 }
 
-/// ReplicationSlotOnDisk begins with a magic number, and the CRC-32C of all that follows these two.
-fn is_intact(state: &[u8]) -> bool {
-    let mut reader = Reader::new(state);
+/// ReplicationSlotOnDisk and SnapBuildOnDisk begin with a magic number, and the CRC-32C of all that follows these two.
+pub fn is_intact(file: &[u8]) -> bool {
+    let mut reader = Reader::new(file);
     reader.u32().and_then(|_| reader.u32()) == Some(crc32c(reader.rest()))
 }
 

@@ -8,7 +8,7 @@ use ironpage_tests::{Cluster, wait_until};
 use serde_json::Value;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 fn restart(cluster: &Cluster) {
@@ -55,10 +55,9 @@ fn a_slot_survives_a_stop_without_repeats_and_a_crash_without_gaps() {
     assert_eq!(receiver.text().matches("INSERT").count(), 4);
 }
 
-/// Without its snapshot, decoding would begin at the next moment without transactions, and skip the commits before that.
-#[test]
-fn a_slot_that_restarts_among_running_transactions_loses_none_of_them() {
-    let cluster = up("slot-snapshot");
+/// Moves slot `s` to a `restart_lsn` among running transactions. It has yet to give the rows 6 and 5.
+fn among_transactions(name: &str) -> Cluster {
+    let cluster = up(name);
     let mut sessions = [cluster.session(), cluster.session()];
     let restart_lsn = || cluster.sql("select restart_lsn from pg_replication_slots where slot_name = 's'");
     let first = restart_lsn();
@@ -70,8 +69,36 @@ fn a_slot_that_restarts_among_running_transactions_loses_none_of_them() {
     }
     assert_ne!(restart_lsn(), first);
     sessions.iter_mut().for_each(|session| _ = session.must("commit"));
+    cluster
+}
+
+fn snapshots(cluster: &Cluster) -> Vec<PathBuf> {
+    files_in(&Path::new(&cluster.sql("show data_directory")).join("pg_logical/snapshots"))
+}
+
+/// Without its snapshot, decoding would begin at the next moment without transactions, and skip the commits before that.
+#[test]
+fn a_slot_that_restarts_among_running_transactions_loses_none_of_them() {
+    let cluster = among_transactions("slot-snapshot");
     crash(&cluster);
     assert!(inserted(&cluster).ends_with("6 5"));
+}
+
+#[test]
+fn a_damaged_snapshot_does_not_reach_the_branch_and_a_missing_one_causes_no_gap() {
+    let cluster = among_transactions("slot-lost-snapshot");
+    for file in snapshots(&cluster) {
+        File::options().write(true).open(file).unwrap().write_all_at(b"damaged!", 40).unwrap();
+    }
+    restart(&cluster);
+    let peek = "select string_agg(data, ' ') from pg_logical_slot_peek_changes('s', null, null)";
+    assert_says(&cluster.sql(peek), "id[integer]:5");
+
+    snapshots(&cluster).iter().for_each(|file| std::fs::remove_file(file).unwrap());
+    assert_says(&cluster.try_sql(peek).unwrap_err(), "would skip changes");
+    cluster.sql("select pg_drop_replication_slot('s'); select pg_create_logical_replication_slot('s', 'test_decoding')");
+    cluster.sql("insert into t values (7)");
+    assert_eq!(inserted(&cluster), "7");
 }
 
 #[test]
