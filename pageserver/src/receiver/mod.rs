@@ -342,8 +342,16 @@ impl Receiver {
         bytes.drain(..known.min(bytes.len() as u64) as usize);
         self.stream.feed_owned(begin + known, bytes)?;
         let (mut backoff, mut said) = (Backoff::new(RETRY_MIN, WAIT_OUT_MAX), None);
+        let mut awaits_ancestor = false;
         loop {
             match self.timeline.ingest(&mut self.stream).await {
+                // The ancestor goes on once it finds an intact copy of its WAL.
+                Err(error) if error.is_of_an_ancestor() => {
+                    if !std::mem::replace(&mut awaits_ancestor, true) {
+                        self.timeline.stop(&error);
+                    }
+                    sleep(DAMAGED_PAUSE).await;
+                }
                 Err(error) if error.may_pass() => {
                     self.timeline.waits(&error);
                     if said.is_none_or(|said: Instant| said.elapsed() > REMINDER) {
@@ -355,7 +363,8 @@ impl Receiver {
                 }
                 done => {
                     self.timeline.goes_on();
-                    if self.stopped_at.take_if(|lsn| self.timeline.store().last_record_lsn() > *lsn).is_some() {
+                    let has_passed = self.stopped_at.take_if(|lsn| self.timeline.store().last_record_lsn() > *lsn).is_some();
+                    if has_passed || awaits_ancestor && self.stopped_at.is_none() {
                         self.timeline.resume();
                     }
                     if said.is_some() && done.is_ok() {

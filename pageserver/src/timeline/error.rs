@@ -47,6 +47,11 @@ impl IngestStop {
         }
     }
 
+    /// Whether an ancestor has stopped before this timeline's branch point.
+    pub fn is_of_an_ancestor(&self) -> bool {
+        matches!(self, IngestStop::Head(HeadError::Ancestor(WaitError::Stopped(_))))
+    }
+
     pub fn code(&self) -> ErrorCode {
         match self {
             IngestStop::Record(_) => ErrorCode::UnknownRecord,

@@ -160,6 +160,10 @@ fn ingest_gets_past_wal_that_is_damaged_on_every_safekeeper() {
     let cluster = up_on(&store, "scrub-ingest", Duration::ZERO);
     let (expected, closed) = (load(&cluster, 500), switch_wal(&cluster));
     cluster.wait_safekeepers_level(MINUTE);
+    cluster.must(&["branch", "create", "child"]);
+    cluster.must(&["endpoint", "start", "child"]);
+    cluster.sql_on("child", "create table own()");
+    cluster.must(&["endpoint", "stop", "child"]);
     wait_confirmed(&cluster);
     cluster.must(&["endpoint", "stop", "main"]);
     let segment = |number| files_in(&cluster.nth("safekeeper", number).data_dir).into_iter().find(|file| file.ends_with(&closed));
@@ -184,9 +188,13 @@ fn ingest_gets_past_wal_that_is_damaged_on_every_safekeeper() {
     drop(first);
     let _second = Load(start_again(&mut command, &pageserver));
     wait_logged(&pageserver, &["ingest stopped at"]);
+    cluster.must_fail(1, &["endpoint", "start", "child"]);
     invert(&copies[1], offset as u64);
-    wait_logged(&pageserver, &["it has found an intact copy of the WAL"]);
+    let resumed = || fs::read_to_string(&pageserver.log).unwrap().matches("it has found an intact copy of the WAL").count();
+    wait_until("the branch and its child go on", MINUTE, || resumed() == 2);
     assert_rows();
+    cluster.must(&["endpoint", "start", "child"]);
+    assert_eq!(cluster.sql_on("child", ALL_ROWS), expected);
 }
 
 #[test]
