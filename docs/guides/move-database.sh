@@ -61,7 +61,7 @@ require() {
 # Keeps a second command off this source until the script ends.
 lock_source() {
     local holder
-    on_source '' || fail 'try again when the source is back. If it is gone for good, drop-subscription frees the target'
+    on_source '' || fail 'check SOURCE, or try again when the source is back. If it is gone for good, drop-subscription frees the target'
     coproc LOCKER { exec psql -d "$SOURCE" -XAtqw -v ON_ERROR_STOP=1; }
     exec 4<&"${LOCKER[0]}" 5>&"${LOCKER[1]}"
     echo "SET idle_session_timeout = 0; SELECT CASE WHEN pg_try_advisory_lock($LOCK) THEN 'none' ELSE
