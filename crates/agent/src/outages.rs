@@ -20,9 +20,7 @@ use std::sync::Arc;
 
 pub fn find(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Vec<String> {
     let checks: [&(dyn Fn() -> Vec<String> + Sync); 3] =
-        [&|| Vec::from_iter(of_safekeepers(machine, endpoints)), &|| Vec::from_iter(of_proxy(machine)), &|| {
-            of_postgres(machine, endpoints)
-        }];
+        [&|| of_storage(machine, endpoints), &|| Vec::from_iter(of_proxy(machine)), &|| of_postgres(machine, endpoints)];
     let mut outages = probe::each(&checks, |check| check());
     outages.extend(disk::find_full(machine, &[]).map(|_| format!("the disk of the endpoints {}", disk::FULL)));
     outages
@@ -57,28 +55,34 @@ pub fn of_postgres(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Vec<String
     })
 }
 
-/// Suspended endpoints count too, because they cannot start without a majority.
-fn of_safekeepers(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Option<String> {
-    let failures = Failures::find(machine);
-    if failures.silent.is_empty() && failures.stopped.is_empty() {
-        return None;
-    }
+/// Suspended endpoints count too, because they could not start.
+fn of_storage(machine: &Machine, endpoints: &[Arc<Endpoint>]) -> Vec<String> {
     let definitions = endpoints.iter().map(|endpoint| endpoint.record().definition);
     let writers: Vec<Definition> = definitions.filter(|it| it.at.is_none() && it.gate == Gate::Open).collect();
     let api = Api::with_patience(machine.pageserver_http.clone(), PATIENCE);
     let tenants = Vec::from_iter(BTreeSet::from_iter(writers.iter().map(|writer| &writer.tenant)));
-    // The control plane's list of branches shows what the pageserver does not tell.
-    let branches = BTreeMap::from_iter(probe::each(&tenants, |tenant| Some((*tenant, api.branches(tenant).ok()?))));
-    let mut stalled = writers.iter().filter(|writer| {
-        let branch = branches.get(&writer.tenant).and_then(|all| all.iter().find(|branch| branch.name == writer.branch));
-        branch.is_some_and(|branch| failures.stop_commits(machine, branch))
+    let (failures, branches) = std::thread::scope(|scope| {
+        let failures = scope.spawn(|| Failures::find(machine));
+        // The control plane's list of branches shows what the pageserver does not tell.
+        let branches = BTreeMap::from_iter(probe::each(&tenants, |tenant| Some((*tenant, api.branches(tenant).ok()?))));
+        (failures.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), branches)
     });
-    let first = &stalled.next()?.id;
-    let others = match stalled.count() {
-        0 => String::new(),
-        count => format!(" and {count} more"),
+    let endpoints_where = |is_affected: &dyn Fn(&Branch) -> bool| {
+        let mut affected = writers.iter().filter(|writer| {
+            let branch = branches.get(&writer.tenant).and_then(|all| all.iter().find(|branch| branch.name == writer.branch));
+            branch.is_some_and(is_affected)
+        });
+        let first = &affected.next()?.id;
+        Some(match affected.count() {
+            0 => format!("endpoint {first}"),
+            count => format!("endpoint {first} and {count} more"),
+        })
     };
-    Some(format!("commits have stopped at endpoint {first}{others}, because too few safekeepers work"))
+    let without_quorum = endpoints_where(&|branch| failures.stop_commits(machine, branch))
+        .map(|affected| format!("commits have stopped at {affected}, because too few safekeepers work"));
+    let without_ingest = endpoints_where(&|branch| branch.stopped.as_ref().is_some_and(|why| !why.is_empty()))
+        .map(|affected| format!("the pageserver takes no more WAL of {affected}, so starts, queries and commits may fail"));
+    without_quorum.into_iter().chain(without_ingest).collect()
 }
 
 /// The safekeepers that do not answer or have a full disk, and the copies of timelines that take no more WAL.
@@ -108,6 +112,9 @@ impl Failures {
     }
 
     fn stop_commits(&self, machine: &Machine, branch: &Branch) -> bool {
+        if self.silent.is_empty() && self.stopped.is_empty() {
+            return false;
+        }
         match quorum::spare_of(branch, |id| !self.silent.contains(&id) && !self.stopped.contains(&(id, branch.id))) {
             Some(spare) => spare < 0,
             // A branch's first start takes any safekeepers that answer.

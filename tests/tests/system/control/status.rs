@@ -5,6 +5,7 @@ use super::sleep::{agent_socket, ask_agent};
 use crate::bad_input::disk::Disk;
 use crate::durability::children;
 use crate::moving::Frozen;
+use crate::stopped_ingest::replace_pageserver;
 use ironpage_tests::platform::{as_role, text};
 use ironpage_tests::{Outcome, Platform, alive, signal, wait_until};
 use serde_json::{Value, json};
@@ -95,6 +96,21 @@ fn the_status_of_a_project_finds_frozen_processes_and_keeps_no_endpoint_awake() 
     unused_key.must("GET", "/v1/server", Value::Null);
     finds(&check, &[&format!("problem: commits have stopped at endpoint {id},")]);
     finds(&["status", "--check"], &["problems\n! quorum: commits have stopped on branch 'main'"]);
+}
+
+#[test]
+fn the_status_of_a_project_fails_while_the_pageserver_takes_no_wal_of_its_branch() {
+    let platform = Platform::up("project-ingest", &[]);
+    let (cluster, [shop, _]) = (&platform.cluster, ["shop", "other"].map(|name| platform.project(name)));
+    let check = |project: &str| cluster.ironpage(&["status", "--check", "--project", project]);
+    replace_pageserver(cluster, "logical-message-unknown");
+    platform.sql(&shop.uri, "select pg_logical_emit_message(true, 'test', 'of a later version')");
+    let problem = format!("problem: the pageserver takes no more WAL of endpoint {},", shop.endpoint);
+    wait_until("the status names the endpoint", MINUTE, || String::from_utf8_lossy(&check("shop").stdout).contains(&problem));
+    assert_eq!([check("shop").status.code(), check("other").status.code()], [Some(1), Some(0)]);
+
+    replace_pageserver(cluster, "");
+    wait_until("the project is healthy again", MINUTE, || check("shop").status.success());
 }
 
 #[test]
