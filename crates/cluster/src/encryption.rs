@@ -10,6 +10,7 @@ use ironpage_endpoint::api::Api;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::files::{self, Lasting};
 use ironpage_endpoint::progress;
+use ironpage_io::futures::try_join_all;
 use ironpage_layout::bucket::{Item, Name, Owner};
 use ironpage_s3::{KeyFile, Location};
 use ironpage_storage_api::bucket::{Encryption, Status as BucketStatus};
@@ -22,6 +23,8 @@ use std::path::{Path, PathBuf};
 
 /// The most tenants that an error names.
 const NAMED_MAX: usize = 3;
+/// The most tenants whose keyrings are read at once.
+const READS_MAX: usize = 16;
 
 /// Where the operator keeps a copy of the key file.
 pub enum Saving<'a> {
@@ -106,8 +109,36 @@ pub fn retire(cluster: &Cluster, path: &Path) -> Result<Vec<String>> {
             "the old keys may still be needed: {why}. `ironpage encryption status` shows the progress"
         )));
     }
+    check_stored_keyrings(cluster, &bucket, &keys.label())?;
     keys.retire();
     rewrite(&path, &keys).map(|()| old)
+}
+
+/// The pageservers report what the store had at their last listing. It may have lost a keyring since then.
+fn check_stored_keyrings(cluster: &Cluster, status: &BucketStatus, label: &str) -> Result<()> {
+    // The store's credentials may be a systemd credential, which only the pageservers get.
+    let store = match (Location { key_file: None, ..location(cluster)? }).open() {
+        Ok(store) => store,
+        Err(error) => {
+            progress::line(&format!(
+                "warning: the keyrings in the bucket are not read again: {error}. `ironpage scrub` reads them"
+            ));
+            return Ok(());
+        }
+    };
+    bucket::run(async {
+        for some in status.tenants.chunks(READS_MAX) {
+            let stored = try_join_all(some.iter().map(|tenant| store.stored_wrapping_key(tenant.id))).await?;
+            if let Some((tenant, _)) = some.iter().zip(stored).find(|(_, stored)| stored.as_deref() != Some(label)) {
+                return Err(Error::Refused(format!(
+                    "the old keys may still be needed: the bucket has lost the new keyring of tenant '{}'. `ironpage scrub` uploads \
+                     it again",
+                    tenant.name
+                )));
+            }
+        }
+        Ok(())
+    })
 }
 
 /// Refuses to stop pageservers that could not use the keys again. One that does not answer may need the restart.

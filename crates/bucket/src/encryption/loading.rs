@@ -77,7 +77,7 @@ impl Bucket {
         while let Some(id) = next() {
             let source = self.source(tenant)?;
             let mut opened = None;
-            if let Some(wrapped) = self.read_keyring(tenant, id).await.map_err(|failure| self.key_error(tenant, failure))? {
+            if let Some(wrapped) = self.read_keyring(tenant.id, id).await.map_err(|failure| self.key_error(tenant, failure))? {
                 let has_later = tenant.keys.borrow().newest() > Some(id);
                 match source.unwrap(tenant.id, &wrapped).await {
                     Ok(secret) => opened = Some((wrapped, keyring::keys_in(&secret))).filter(|(_, keys)| keys.contains_key(&id)),
@@ -94,11 +94,24 @@ impl Bucket {
         Ok(())
     }
 
+    /// The label of the key that wraps the newest intact keyring that the store has now. This needs no key source.
+    pub async fn stored_wrapping_key(&self, tenant: TenantId) -> Result<Option<String>, Error> {
+        let folder = keyrings_of(tenant);
+        let listed = self.list_raw(&folder).await?;
+        let ids = BTreeSet::from_iter(listed.iter().filter_map(|object| Some(KeyringCopy::parse(tenant, &object.key)?.id)));
+        for id in ids.into_iter().rev() {
+            if let Some(wrapped) = self.read_keyring(tenant, id).await.map_err(|failure| self.error("read", &folder, failure))? {
+                return Ok(Some(wrapped.label));
+            }
+        }
+        Ok(None)
+    }
+
     /// `None` if all copies are missing or damaged.
-    async fn read_keyring(&self, tenant: &Tenant, id: KeyId) -> Result<Option<Wrapped>, Failure> {
+    async fn read_keyring(&self, tenant: TenantId, id: KeyId) -> Result<Option<Wrapped>, Failure> {
         let mut failure = None;
         for copy in KeyringCopy::all_of(id) {
-            let key = copy.key(tenant.id);
+            let key = copy.key(tenant);
             match self.read_until(&key, async || self.get_raw(&key, None, 0).await, async |bytes| keyring::decode(&bytes)).await {
                 Ok(Some(Ok(wrapped))) => return Ok(Some(wrapped)),
                 Ok(Some(Err(KeyringError::TooNew))) => {

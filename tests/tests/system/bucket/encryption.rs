@@ -3,7 +3,7 @@
 use super::{MINUTE, Outside, assert_says, exits, items, restore, starting, switch_wal, up, wait_confirmed, wait_for_problem};
 use crate::collection::{NOISE, files_in};
 use crate::pageservers::{move_to, owner};
-use ironpage_tests::s3::{Server, Verb};
+use ironpage_tests::s3::{Fault, Server, Verb};
 use ironpage_tests::{Cluster, wait_until};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -254,6 +254,29 @@ fn a_lost_keyring_is_reported_until_the_objects_that_need_it_are_replaced() {
 
     fs::remove_file(safe.file("key")).unwrap();
     assert_says(&exits(1, cluster.command(&["doctor"])).concat(), "no pageserver starts without its key file");
+}
+
+#[test]
+fn an_old_key_is_not_retired_right_after_the_store_has_gone_back_to_the_old_keyring() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("retire-early"));
+    let safe = Safe::with_key(&cluster);
+    up(&cluster, &safe.options(&store, "key"));
+    wait_settled(&cluster);
+    let folder = format!("tenants/{}/keys/", id_of(&cluster, "main"));
+    let old = objects_below(&store, &folder);
+    cluster.must(&["encryption", "rotate", "--save-to", "-"]);
+    wait_settled(&cluster);
+    // The pageserver may notice the loss at any time, and must not repair it yet.
+    store.inject(Fault::Busy.rule().on(Verb::Put).keys_containing(&folder));
+    objects_below(&store, &folder).keys().for_each(|key| store.delete(key));
+    old.into_iter().for_each(|(key, bytes)| store.put(&key, bytes));
+    assert_says(&cluster.must_fail(1, &["encryption", "retire"]), "may still be needed");
+    assert_eq!(fs::read_to_string(safe.file("key")).unwrap().matches("KEY=").count(), 2);
+
+    store.heal();
+    cluster.must(&["scrub"]);
+    wait_settled(&cluster);
+    cluster.must(&["encryption", "retire"]);
 }
 
 #[test]
