@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
+use crate::restore::control_plane::is_project_id;
 use crate::{catalogue, time};
 use ironpage_agent_wire::METADATA;
 use ironpage_endpoint::api::{Branch, Kind, Tenant};
@@ -110,8 +111,10 @@ fn rewind_commands(cluster: &Cluster, tenant: &str, at_us: i64) -> Result<Vec<St
     let branches = cluster.api().branches(tenant)?.into_iter().filter(|branch| branch.kind == Kind::Branch && existed(branch));
     // In a drill, the default directory may be that of the original cluster.
     let dir = cluster.dir.to_string_lossy().replace('\'', r"'\''");
+    // A project's branches change only through its control plane.
+    let option = if cluster.settings.control.is_some() && is_project_id(tenant) { "--project" } else { "--tenant" };
     Ok(branches
-        .map(|branch| format!("ironpage --dir '{dir}' branch restore {} --tenant {tenant} --at {at}", branch.name))
+        .map(|branch| format!("ironpage --dir '{dir}' branch restore {} {option} {tenant} --at {at}", branch.name))
         .collect())
 }
 

@@ -33,7 +33,7 @@ pub fn tell_next_step(cluster: &Cluster, recovery: &Recovery) {
     ));
 }
 
-fn is_project_id(name: &str) -> bool {
+pub fn is_project_id(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     name.strip_prefix("pr-").is_some_and(|rest| rest.len() == 10 && rest.bytes().all(is_plain))
 }

@@ -4,7 +4,7 @@
 //! may happen (`source`), goes back to `--at` (`rewind`), and says what came back (`report`). A [`Plan`] in `cluster.json` lets
 //! it continue after a kill, and keeps `up` from serving a half-restored cluster.
 
-mod control_plane;
+pub(crate) mod control_plane;
 mod installed;
 mod main_endpoint;
 pub mod report;

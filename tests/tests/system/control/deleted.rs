@@ -319,3 +319,32 @@ fn a_restore_without_a_keyring_does_not_let_a_purge_leave_data_behind() {
     wait_until("the purge ends", 2 * MINUTE, || operation()["state"] == "succeeded");
     assert!(!is_stored(&second, &shop));
 }
+
+#[test]
+fn a_restore_to_a_time_gives_a_project_that_is_recovered_later_commands_that_work() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("project-at-later"));
+    let safe = Safe::with_key(&cluster);
+    let options = safe.options(&store, "key");
+    let first = Platform::on(cluster, &Vec::from_iter(options.iter().map(String::as_str)));
+    let shop = first.project("shop");
+    first.sql(&shop.uri, "create table t as select 1");
+    let past = first.sql(&shop.uri, "select now()");
+    first.sql(&shop.uri, "insert into t values (2)");
+    let tenant = id_of(&first.cluster, id(&shop.path));
+    wait_uploaded(&first.cluster);
+    first.cluster.must(&["down"]);
+    let keys = store.objects().into_keys().filter(|key| key.starts_with(&format!("tenants/{tenant}/keys/")));
+    let keyrings = Vec::from_iter(keys.map(|key| (store.get(&key).unwrap(), key)));
+    keyrings.iter().for_each(|(_, key)| store.delete(key));
+
+    let cluster = Cluster::prepare("project-at-later-new");
+    exits(1, starting(&cluster, &["restore", "--tls", "--at", &past], &options));
+    exits(1, starting(&cluster, &["up", "--detach"], &["--control"]));
+    keyrings.into_iter().for_each(|(bytes, key)| store.put(&key, bytes));
+    let recovered = cluster.json(&["tenant", "recover", &tenant]);
+    let [command] = items(&recovered["rewind_commands"]) else { panic!("{recovered}") };
+    cluster.must(&Vec::from_iter(text(command).split(' ').skip(3)));
+    // The new cluster lacks the secret key of the stored password.
+    cluster.must(&["role", "reset-password", "app", "--project", "shop"]);
+    assert_eq!(cluster.must(&["psql", "--project", "shop", "--", "-Atc", "table t"]).trim(), "1");
+}
