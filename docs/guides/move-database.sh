@@ -448,7 +448,7 @@ give_up() {
     local of_target has_slot=f
     slot=$(move_of_source)
     if ! of_target=$(PGCONNECT_TIMEOUT=10 move_of_target); then
-        say 'warning: if the target comes back, run drop-subscription.'
+        say 'warning: the target does not answer, so it keeps its subscription. Check TARGET, and run drop-subscription when it answers.'
     elif [ -z "$of_target" ]; then
         require source "SELECT :'slot' NOT IN (SELECT slot_name FROM :slots s)" "the source's move has another target: check SOURCE and TARGET" \
             "If that target has no subscription any more, run SELECT pg_drop_replication_slot('$slot') on the source, and give-up again."
