@@ -232,11 +232,11 @@ impl Pool {
             Some(larger) => larger,
             None => (CLASSES - 1, self.take_of_new_slab()?),
         };
-        for half in class..from {
+        for (half, free) in (class..).zip(&mut self.classes[class..from]) {
             let slab = piece.slab.clone();
             // SAFETY: the second half of a piece of class half + 1, the first half of which goes on.
             let memory = unsafe { piece.memory.add(ALIGNMENT << half) };
-            self.classes[half].push(Piece { memory, slab });
+            free.push(Piece { memory, slab });
         }
         Some(piece)
     }

@@ -173,7 +173,7 @@ impl<'a> Value<'a> {
         let words = |from: usize| -> Option<Cow<'a, [u32]>> {
             let rest = body.get(from..)?;
             let whole = rest.len() % 4 == 0;
-            whole.then(|| rest.chunks_exact(4).map(|four| u32::from_le_bytes([four[0], four[1], four[2], four[3]])).collect())
+            whole.then(|| rest.as_chunks::<4>().0.iter().map(|four| u32::from_le_bytes(*four)).collect())
         };
         let exactly = |length: usize| (body.len() == length).then_some(());
         let value = || -> Option<Value<'a>> {
@@ -209,8 +209,8 @@ impl<'a> Value<'a> {
                 }
                 TAG_MULTI_MEMBERS => {
                     let rest = body.get(4..).filter(|rest| rest.len() % 5 == 0)?;
-                    let member = |five: &[u8]| (u32::from_le_bytes([five[0], five[1], five[2], five[3]]), five[4]);
-                    Value::MultiMembers { first: word(0)?, members: rest.chunks_exact(5).map(member).collect() }
+                    let member = |&[xid @ .., status]: &[u8; 5]| (u32::from_le_bytes(xid), status);
+                    Value::MultiMembers { first: word(0)?, members: rest.as_chunks::<5>().0.iter().map(member).collect() }
                 }
                 TAG_COMMIT_TS => Value::CommitTs {
                     time: i64::from_le_bytes(body.get(..8)?.try_into().ok()?),
@@ -258,7 +258,7 @@ impl RelCuts {
             return None;
         }
         let mut cuts: Vec<(Lsn, u32)> = Vec::with_capacity(bytes.len() / 12);
-        for entry in bytes.chunks_exact(12) {
+        for entry in bytes.as_chunks::<12>().0 {
             let cut = (Lsn(u64::from_le_bytes(entry[..8].try_into().ok()?)), u32::from_le_bytes(entry[8..].try_into().ok()?));
             if cuts.last().is_some_and(|last| last.0 > cut.0 || last.1 >= cut.1) {
                 return None;

@@ -157,11 +157,11 @@ impl Cluster {
         said
     }
 
-    /// A binary of the build under test: beside this test's own, or in `IRONPAGE_BIN`.
+    /// A binary of the build under test: in the directory of this test's profile, or in `IRONPAGE_BIN`.
     pub fn program(name: &str) -> PathBuf {
         let own = std::env::current_exe().expect("the path of this test");
-        let beside = own.parent().and_then(Path::parent).expect("a test lies in deps/").to_path_buf();
-        std::env::var_os("IRONPAGE_BIN").map_or(beside, PathBuf::from).join(name)
+        let profile = || own.ancestors().nth(5).expect("a test lies in PROFILE/build/PACKAGE/HASH/out/").to_path_buf();
+        std::env::var_os("IRONPAGE_BIN").map_or_else(profile, PathBuf::from).join(name)
     }
 
     pub fn status(&self) -> Status {

@@ -226,7 +226,7 @@ impl Map {
             if (*head).chunk_next == (*head).chunk_end {
                 let capacity = (*self.head).capacity;
                 let take = |supply: u32| if supply > capacity - CHUNK { None } else { Some(supply + CHUNK) };
-                let start = (*self.head).supply.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).map_err(|_| MapFull)?;
+                let start = (*self.head).supply.try_update(Ordering::Relaxed, Ordering::Relaxed, take).map_err(|_| MapFull)?;
                 (*head).chunk_next = start;
                 (*head).chunk_end = start + CHUNK;
             }

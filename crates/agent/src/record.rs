@@ -63,7 +63,8 @@ impl Record {
     }
 
     pub fn end_assignment(&mut self, has_only_copy: bool) {
-        self.kept_on = Some(self.assignment.take().map_or(MachineId::HOST, |it| it.machine)).filter(|_| has_only_copy);
+        let machine = self.assignment.take().map_or(MachineId::HOST, |it| it.machine);
+        self.kept_on = has_only_copy.then_some(machine);
     }
 
     pub fn id(&self) -> &EndpointId {

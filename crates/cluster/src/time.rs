@@ -23,7 +23,7 @@ pub fn local(microseconds: i64) -> String {
 /// Formats a time in RFC 3339 for people: `14:02`, or with the date if it is not today. In this machine's zone.
 pub fn clock(rfc3339: &str) -> String {
     let Ok(timestamp) = rfc3339.parse::<Timestamp>() else { return rfc3339.to_string() };
-    let (then, now) = (timestamp.to_zoned(TimeZone::system()), Timestamp::now().to_zoned(TimeZone::system()));
+    let (then, now) = (timestamp.to_zoned_datetime(TimeZone::system()), Timestamp::now().to_zoned_datetime(TimeZone::system()));
     then.strftime(if then.date() == now.date() { "%H:%M" } else { "%Y-%m-%d %H:%M" }).to_string()
 }
 
@@ -36,7 +36,7 @@ pub fn utc(microseconds: i64) -> String {
 
 pub fn in_zone(microseconds: i64, zone: TimeZone) -> String {
     match Timestamp::from_microsecond(microseconds) {
-        Ok(timestamp) => timestamp.to_zoned(zone).strftime("%Y-%m-%d %H:%M:%S%.6f%:z").to_string(),
+        Ok(timestamp) => timestamp.to_zoned_datetime(zone).strftime("%Y-%m-%d %H:%M:%S%.6f%:z").to_string(),
         Err(_) => format!("{microseconds} us since 1970"),
     }
 }

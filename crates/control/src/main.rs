@@ -39,6 +39,7 @@ mod settings;
 mod sql;
 mod storage;
 mod store;
+mod tls;
 mod tools;
 mod usage;
 mod values;

@@ -187,10 +187,10 @@ impl<'a> Files<'a> {
             // Unlogged relations start empty. They are known by now, because sizes come before pages, also those of init forks.
             Item::RelPages { rel, fork, .. } if fork != Fork::Init && self.is_unlogged(rel) => Ok(()),
             Item::RelPages { rel, fork, block, pages } => {
-                for (index, page) in pages.chunks_exact(PAGE_SIZE).enumerate() {
+                for (index, page) in pages.as_chunks::<PAGE_SIZE>().0.iter().enumerate() {
                     let block = block.0.checked_add(index as u32).map(BlockNumber).ok_or_else(|| too_large(rel))?;
                     // Leave out pages of zeros, so that files stay sparse.
-                    if page != [0; PAGE_SIZE] {
+                    if *page != [0; PAGE_SIZE] {
                         let path = self.relation_path(rel, fork, block.0 / SEGMENT_BLOCKS)?;
                         self.page(path, block.0 % SEGMENT_BLOCKS, page)?;
                     }
@@ -198,7 +198,7 @@ impl<'a> Files<'a> {
                 Ok(())
             }
             Item::SlruPages { slru, page, pages } => {
-                for (index, bytes) in pages.chunks_exact(PAGE_SIZE).enumerate() {
+                for (index, bytes) in pages.as_chunks::<PAGE_SIZE>().0.iter().enumerate() {
                     let page = page.wrapping_add(index as u32);
                     let segment = format!("{:04X}", page / SLRU_PAGES_PER_SEGMENT);
                     let path = self.root.join(slru.directory()).join(segment);

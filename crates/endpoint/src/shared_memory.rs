@@ -69,7 +69,7 @@ fn word(bytes: &[u8], at: usize) -> Option<u32> {
 /// Handles of the segments in use that a control segment lists. `None` if `control` is not a control segment.
 fn listed(control: &[u8]) -> Option<Vec<u32>> {
     (word(control, 0) == Some(CONTROL_MAGIC)).then_some(())?;
-    let items = control.get(CONTROL_ITEMS_OFFSET..)?.chunks_exact(CONTROL_ITEM_SIZE).take(word(control, 4)? as usize);
+    let items = control.get(CONTROL_ITEMS_OFFSET..)?.as_chunks::<CONTROL_ITEM_SIZE>().0.iter().take(word(control, 4)? as usize);
     let used = items.filter_map(|item| Some((word(item, 0)?, word(item, 4)?))).filter(|(_, references)| *references > 0);
     // Odd handles lie in the main segment and have no file (is_main_region_dsm_handle, dsm.c).
     Some(used.map(|(handle, _)| handle).filter(|handle| handle % 2 == 0).collect())

@@ -80,7 +80,7 @@ impl Election {
 
     /// The term that this machine claims, and the one that it has given up.
     pub fn stand(&self) -> (Option<Term>, Option<Term>) {
-        let (own, is_saved) = (Some(self.saved.term).filter(|_| self.saved.machine == self.own), self.saved == self.ballot);
+        let (own, is_saved) = ((self.saved.machine == self.own).then_some(self.saved.term), self.saved == self.ballot);
         match &self.claim {
             Some(claim) => (own.filter(|_| is_saved || claim.tenure.is_some()), None),
             None => (None, own.filter(|_| is_saved)),

@@ -136,7 +136,7 @@ impl SystemCatalog<'_> {
         let path = dir.join(file.to_string());
         let bytes = fs::read(&path).at("read", &path)?;
         let (mut rows, mut snapshot) = (Vec::new(), Snapshot::with_rows_of(self.prepared.clone()));
-        for tuple in bytes.chunks_exact(PAGE_SIZE).flat_map(tuples) {
+        for tuple in bytes.as_chunks::<PAGE_SIZE>().0.iter().flat_map(|page| tuples(page)) {
             let is_seen = loop {
                 match snapshot.sees(tuple) {
                     Ok(is_seen) => break is_seen,

@@ -199,7 +199,7 @@ impl Walk<'_> {
             let length = left.min(buffer.len());
             let chunk = buffer.get_mut(..length).unwrap_or_default();
             file.read_exact(chunk).at("read", path)?;
-            for (bytes, block) in chunk.chunks_exact(PAGE_SIZE).zip(block..) {
+            for (bytes, block) in chunk.as_chunks::<PAGE_SIZE>().0.iter().zip(block..) {
                 self.check(path, block, bytes)?;
             }
             self.sender.pages(rel, fork, BlockNumber(block), chunk)?;

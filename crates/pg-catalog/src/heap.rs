@@ -10,15 +10,16 @@ const LINES_MAX: usize = 291;
 /// (RelMapFile, relmapper.c). A relation that is not in the map has its own oid as its file.
 pub fn mapped_file(map: &[u8], relation: Oid) -> Oid {
     let count = number(map, 4).unwrap_or(0) as usize;
-    let pairs = map.get(8..).unwrap_or_default().chunks_exact(8).take(count);
-    pairs.filter(|pair| number(pair, 0) == Some(relation)).find_map(|pair| number(pair, 4)).unwrap_or(relation)
+    let pairs = map.get(8..).unwrap_or_default().as_chunks::<8>().0.iter().take(count);
+    pairs.filter(|&pair| number(pair, 0) == Some(relation)).find_map(|pair| number(pair, 4)).unwrap_or(relation)
 }
 
 /// The tuples of a heap page. After the page's header, up to pd_lower, there is a line pointer of four bytes for each: 15 bits of
 /// offset, 2 bits of state (1: used) and 15 bits of length (storage/itemid.h).
 pub fn tuples(page: &[u8]) -> impl Iterator<Item = &[u8]> {
     let lower = half(page, 12).map_or(0, usize::from);
-    let lines = page.get(24..lower).unwrap_or_default().chunks_exact(4).take(LINES_MAX).filter_map(|line| number(line, 0));
+    let lines =
+        page.get(24..lower).unwrap_or_default().as_chunks::<4>().0.iter().take(LINES_MAX).filter_map(|line| number(line, 0));
     lines.filter(|line| line >> 15 & 3 == 1).filter_map(|line| {
         let (offset, length) = ((line & 0x7FFF) as usize, (line >> 17) as usize);
         page.get(offset..offset + length)

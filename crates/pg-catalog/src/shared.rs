@@ -119,7 +119,7 @@ mod tests {
         for _ in 0..300 {
             let mut page: Vec<u8> = (0..8192).map(|_| [0, 1, 24, 0xFF, random() as u8][random() as usize % 5]).collect();
             page[12..14].copy_from_slice(&1000u16.to_le_bytes());
-            for line in page[24..1000].chunks_exact_mut(4) {
+            for line in page[24..1000].as_chunks_mut::<4>().0 {
                 line.copy_from_slice(&((random() % 8300) | 1 << 15 | (random() % 400) << 17).to_le_bytes());
             }
             let mut snapshot = Snapshot::default();

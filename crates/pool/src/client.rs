@@ -76,7 +76,7 @@ impl<C: Connect> Client<C> {
             let (mut lease, mut backend) = client.borrow(&mut search).await?;
             client.session.log_in(&mut backend.contents, parameters, &mut backend.frames);
             // The client gets nothing of an attempt that fails, so a login can always be repeated.
-            let (silence, _open) = tokio::io::simplex(1);
+            let (silence, _open) = tokio::io::duplex(1);
             let mut stream =
                 tokio::io::join(BufReader::with_capacity(1, silence), Cursor::new(vec![0; WELCOME_BYTES_MAX].into_boxed_slice()));
             let mut exchange = Exchange::new(&mut client.session, &mut backend, &mut lease, Pins::NONE);

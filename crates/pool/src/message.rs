@@ -64,7 +64,7 @@ mod tests {
     fn a_zero_byte_in_a_text_cannot_add_a_field_to_an_error() {
         let error = fatal("28000", "a\0Hb");
         assert_eq!(error[..5], [b'E', 0, 0, 0, error.len() as u8 - 1]);
-        assert_eq!([b'C', b'M', b'H'].map(|field| error_field(&error[5..], field)), [&b"28000"[..], b"a Hb", b""]);
+        assert_eq!(b"CMH".map(|field| error_field(&error[5..], field)), [&b"28000"[..], b"a Hb", b""]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Signs and sends one request.
 //!
-//! rust-s3 builds the URL and the signed headers, and we pass them to its HTTP library ourselves. Its own sending would retry,
+//! rust-s3 builds the URL and the signed headers, and we send the request ourselves. Its own sending would retry,
 //! follow redirects, copy each body, and hash it in a thread that other requests are waiting for.
 
 use crate::address::{Address, Addressing};
@@ -70,9 +70,8 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub fn new(address: Address, credentials: Source, ca: Option<&Path>) -> Result<Arc<Connection>, Error> {
-        let failed = |error: S3Error| Error::Start(format!("{}; check the certificates in SSL_CERT_FILE", answer::cause(&error)));
-        let tls = ca.map(tls::config).transpose()?;
-        let (signer, http) = (signer(&address).map_err(failed)?, http_client(&address, tls).map_err(failed)?);
+        let signer = signer(&address).map_err(|error| Error::Start(answer::cause(&error)))?;
+        let http = http_client(&address, tls::config(ca)?).map_err(|error| Error::Start(answer::cause(&error)))?;
         Ok(Arc::new(Connection { address, credentials: Mutex::new(credentials), signer, http, threads: Threads::start()? }))
     }
 
@@ -102,7 +101,7 @@ impl Connection {
         }
     }
 
-    async fn sign(&self, key: &str, request: &Request) -> Result<reqwest::Request, S3Error> {
+    async fn sign(&self, key: &str, request: &Request) -> Result<reqwest::Request, Box<dyn std::error::Error + Send + Sync>> {
         let keys = self.credentials.lock().unwrap_or_else(PoisonError::into_inner).keys();
         // Unlike `Credentials::new`, this has no path that looks for keys elsewhere.
         let mut credentials = Credentials::anonymous()?;
@@ -183,20 +182,18 @@ fn signer(address: &Address) -> Result<Box<s3::Bucket>, S3Error> {
     Ok(if address.style == Addressing::Path { signer.with_path_style() } else { signer })
 }
 
-fn http_client(address: &Address, tls: Option<rustls::ClientConfig>) -> Result<Client, S3Error> {
+fn http_client(address: &Address, tls: rustls::ClientConfig) -> reqwest::Result<Client> {
     let mut builder = Client::builder()
         .user_agent(concat!("ironpage/", env!("CARGO_PKG_VERSION")))
         .redirect(reqwest::redirect::Policy::none())
         .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
-        .pool_idle_timeout(IDLE_MAX);
-    if let Some(tls) = tls {
-        builder = builder.use_preconfigured_tls(tls);
-    }
+        .pool_idle_timeout(IDLE_MAX)
+        .tls_backend_preconfigured(tls);
     // These names are loopback by definition (RFC 6761), but glibc would ask DNS for them.
     if address.host().ends_with(".localhost") {
         let loopback = [SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), SocketAddr::from((Ipv6Addr::LOCALHOST, 0))];
         builder = builder.resolve_to_addrs(&address.host(), &loopback);
     }
     // A proxy from HTTP_PROXY cannot reach this machine's loopback.
-    Ok(if address.is_loopback() { builder.no_proxy() } else { builder }.build()?)
+    if address.is_loopback() { builder.no_proxy() } else { builder }.build()
 }

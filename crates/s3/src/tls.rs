@@ -1,4 +1,4 @@
-//! Checks the store's certificate against the file of `--s3-ca`.
+//! Checks the store's certificate against the file of `--s3-ca`, or against the system's certificates.
 
 use crate::Error;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -12,14 +12,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Trusts only the certificates in `file`. Each full handshake reads it again, so they can be renewed without a restart.
-pub(crate) fn config(file: &Path) -> Result<ClientConfig, Error> {
-    read(file)?;
+///
+/// Without a file, trusts the system's certificates. A system may have none, since a store behind `http://` needs none.
+pub(crate) fn config(file: Option<&Path>) -> Result<ClientConfig, Error> {
     // crates/auth/src/credentials.rs says why this is ring.
     #[allow(deprecated)]
     let provider = ring::default_provider();
-    let verifier = Verifier { file: file.into(), algorithms: provider.signature_verification_algorithms };
+    let algorithms = provider.signature_verification_algorithms;
     let builder = ClientConfig::builder_with_provider(provider.into()).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| Error::Start(error.to_string()))?;
+    let Some(file) = file else {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        return Ok(builder.with_root_certificates(roots).with_no_client_auth());
+    };
+    read(file)?;
+    let verifier = Verifier { file: file.into(), algorithms };
     Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
 }
 

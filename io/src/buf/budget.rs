@@ -46,5 +46,5 @@ impl Budget {
 }
 
 fn add_within(counter: &AtomicUsize, amount: usize, max: usize) -> bool {
-    counter.fetch_update(Relaxed, Relaxed, |sum| Some(sum + amount).filter(|sum| *sum <= max)).is_ok()
+    counter.try_update(Relaxed, Relaxed, |sum| Some(sum + amount).filter(|sum| *sum <= max)).is_ok()
 }

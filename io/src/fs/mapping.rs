@@ -106,7 +106,7 @@ impl Share {
         unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) };
         let budget = if limit.rlim_cur == libc::RLIM_INFINITY { UNLIMITED_BUDGET } else { limit.rlim_cur };
         let with_these = |locked: u64| locked.checked_add(bytes).filter(|all| *all <= budget);
-        LOCKED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, with_these).ok().map(|_| Share(bytes))
+        LOCKED.try_update(Ordering::Relaxed, Ordering::Relaxed, with_these).ok().map(|_| Share(bytes))
     }
 }
 

@@ -44,7 +44,8 @@ impl TermHistory {
             return Err(bad("term history does not fit the frame"));
         }
         let word = |eight: &[u8]| eight.iter().rev().fold(0u64, |sum, byte| sum << 8 | u64::from(*byte));
-        let history: Vec<_> = bytes.chunks_exact(16).map(|entry| (Term(word(&entry[..8])), Lsn(word(&entry[8..])))).collect();
+        let history: Vec<_> =
+            bytes.as_chunks::<16>().0.iter().map(|entry| (Term(word(&entry[..8])), Lsn(word(&entry[8..])))).collect();
         if history.windows(2).any(|pair| pair[0].0 >= pair[1].0 || pair[0].1 > pair[1].1) {
             return Err(bad("term history does not grow"));
         }

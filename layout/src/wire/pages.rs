@@ -97,8 +97,8 @@ impl Pages {
             return Err(bad("page count does not fit the frame"));
         }
         let (crcs, pages) = rest.split_at(count * 4);
-        for (crc, page) in crcs.chunks_exact(4).zip(pages.chunks_exact(PAGE_SIZE)) {
-            if crc32c(page).to_le_bytes() != crc {
+        for (crc, page) in crcs.as_chunks::<4>().0.iter().zip(pages.as_chunks::<PAGE_SIZE>().0) {
+            if crc32c(page).to_le_bytes() != *crc {
                 return Err(bad("a page differs from its CRC"));
             }
         }

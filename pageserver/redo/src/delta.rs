@@ -282,7 +282,7 @@ impl<'a> Offsets<'a> {
     }
 
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = u16> + ExactSizeIterator + 'a {
-        self.0.chunks_exact(2).map(|two| u16::from_le_bytes([two[0], two[1]]))
+        self.0.as_chunks::<2>().0.iter().map(|two| u16::from_le_bytes(*two))
     }
 }
 

@@ -108,7 +108,7 @@ pub(super) fn origin_value(origin: u16, remote: Lsn, local: Lsn) -> (Key, Value<
 
 /// Whole pages with their numbers from `first` on.
 fn numbered(first: u32, pages: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
-    (first..=u32::MAX).zip(pages.chunks_exact(PAGE_SIZE))
+    (first..=u32::MAX).zip(pages.as_chunks::<PAGE_SIZE>().0.iter().map(|page| &page[..]))
 }
 
 fn page_value(page: &[u8]) -> Value<'_> {

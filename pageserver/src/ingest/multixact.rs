@@ -43,7 +43,7 @@ impl<S: Sink> Step<'_, '_, S> {
         let mut fields = || Some((data.u32()?, data.u32()?, usize::try_from(data.i32()?).ok()?));
         let (multi, offset, count) = fields().ok_or_else(|| self.short())?;
         let words = data.u32s(count.saturating_mul(2)).ok_or_else(|| self.short())?;
-        let members = words.chunks_exact(2).map(|pair| match pair {
+        let members = words.as_chunks::<2>().0.iter().map(|pair| match pair {
             [xid, status @ 0..=STATUS_MAX] => Some((*xid, *status as u8)),
             _ => None,
         });

@@ -337,8 +337,8 @@ impl Journal {
         let (state, Some(error)) = (self.state(), self.failure()) else { return Ok(()) };
         let renewed = async {
             self.rewrite(&state).await.map_err(|unwritten| match unwritten {
-                Unwritten::Unchanged(cause) => Unmade { error, is_stale: self.is_stale(), cause: Some(cause) },
-                Unwritten::Unknown(cause) => Unmade { error, is_stale: true, cause: Some(cause) },
+                Unwritten::Unchanged(cause) => Unmade { error, is_stale: self.is_stale(), cause: Some(Box::new(cause)) },
+                Unwritten::Unknown(cause) => Unmade { error, is_stale: true, cause: Some(Box::new(cause)) },
             })
         };
         self.unless_cut_off(renewed).await?;
@@ -448,19 +448,19 @@ struct Unmade {
     error: MetadataError,
     /// See [`Failure`].
     is_stale: bool,
-    cause: Option<IoError>,
+    cause: Option<Box<IoError>>,
 }
 
 impl Unmade {
     /// The file is unchanged.
     fn refused(cause: IoError) -> Unmade {
         let reason = cause.to_string().into();
-        Unmade { error: MetadataError::Refused { reason }, is_stale: false, cause: Some(cause) }
+        Unmade { error: MetadataError::Refused { reason }, is_stale: false, cause: Some(Box::new(cause)) }
     }
 
     fn in_doubt(cause: IoError) -> Unmade {
         let reason = cause.to_string().into();
-        Unmade { error: MetadataError::InDoubt { reason }, is_stale: true, cause: Some(cause) }
+        Unmade { error: MetadataError::InDoubt { reason }, is_stale: true, cause: Some(Box::new(cause)) }
     }
 }
 

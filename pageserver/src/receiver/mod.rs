@@ -85,7 +85,7 @@ enum Left {
     /// It does not know the timeline.
     Absent,
     /// Another one has more WAL; its stream is open.
-    Behind(Source),
+    Behind(Box<Source>),
     /// Nobody uses the timeline.
     Unused,
     /// It sent WAL that does not belong to this timeline.
@@ -127,7 +127,7 @@ async fn feed(timeline: Rc<Timeline>, present: impl Fn() -> Vec<Address>) {
         match left {
             Ok(Left::Behind(source)) => {
                 receiver.chosen = source.index;
-                next = Some(source);
+                next = Some(*source);
                 continue;
             }
             Ok(Left::Unused) => {
@@ -233,7 +233,7 @@ impl Receiver {
             let stalled = self.wait_for_stall(moved_at, may_probe);
             let next = timeout(SILENCE_MAX.saturating_sub(heard_at.elapsed()), source.next());
             let event = match race(next, race(probe.wait(), stalled)).await {
-                First::Right(First::Left(Some(other))) => return Ok(Left::Behind(other)),
+                First::Right(First::Left(Some(other))) => return Ok(Left::Behind(Box::new(other))),
                 First::Right(First::Left(None)) => continue,
                 First::Right(First::Right(())) => {
                     moved_at = now();

@@ -126,7 +126,7 @@ impl DataDir {
         for name in names(&dir) {
             let Ok(segment) = u32::from_str_radix(&name, 16) else { continue };
             let bytes = fs::read(dir.join(name)).unwrap();
-            for (index, page) in bytes.chunks_exact(8192).enumerate() {
+            for (index, page) in bytes.as_chunks::<8192>().0.iter().enumerate() {
                 pages.insert(segment * SLRU_PAGES_PER_SEGMENT + index as u32, page.to_vec());
             }
         }

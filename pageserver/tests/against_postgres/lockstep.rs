@@ -262,7 +262,7 @@ async fn compare(timeline: &Rc<Timeline>, oracle: &DataDir) -> Compared {
                 ironpage_io::spawn(async move { timeline.page(&state, BlockNumber(block)).await })
             })
             .collect();
-        for (block, (read, page)) in reads.into_iter().zip(theirs.chunks_exact(8192)).enumerate() {
+        for (block, (read, page)) in reads.into_iter().zip(theirs.as_chunks::<8192>().0).enumerate() {
             match read.await.unwrap() {
                 Ok(ours) => {
                     compared.check(format_args!("block {block} of {rel} {fork:?}"), &ours[..], page);

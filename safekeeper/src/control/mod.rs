@@ -227,7 +227,7 @@ impl Control {
         let Some((membership, [])) = decoded else { return Err("its membership does not decode, or bytes follow it".into()) };
         let (name, history) = rest.split_at(names);
         let word = |bytes: &[u8]| bytes.iter().rev().fold(0u64, |sum, byte| sum << 8 | u64::from(*byte));
-        let history = history.chunks_exact(ENTRY_SIZE).map(|entry| {
+        let history = history.as_chunks::<ENTRY_SIZE>().0.iter().map(|entry| {
             let (term, start) = entry.split_at(8);
             (Term(word(term)), Lsn(word(start)))
         });

@@ -263,7 +263,7 @@ impl Wal {
                 for later in left.iter().chain([&state.pending]) {
                     batch.append(later.wal());
                 }
-                state.pending = batch;
+                state.pending = *batch;
                 // This file is poisoned, so the next attempt must open the segment again.
                 state.current = None;
                 state.flush_bytes = 0;
@@ -278,10 +278,10 @@ impl Wal {
     }
 
     /// Writes and flushes a batch at the end of the durable WAL, within one segment. If this fails, returns the batch.
-    async fn write(self: &Rc<Wal>, batch: Batch) -> std::result::Result<(), (Error, Batch)> {
+    async fn write(self: &Rc<Wal>, batch: Batch) -> std::result::Result<(), (Error, Box<Batch>)> {
         let (current, space) = match self.segment_for(batch.start().segment(), batch.end()).await {
             Ok(found) => found,
-            Err(error) => return Err((error, batch)),
+            Err(error) => return Err((error, Box::new(batch))),
         };
         let (result, batch) = batch.write(&current.file, space).await;
         if result.as_ref().is_err_and(|error| error.is_refused_for_space()) {
@@ -290,7 +290,7 @@ impl Wal {
         }
         // A write to a removed file succeeds too.
         if let Err(error) = self.check_in_place(&current).await.and(result.map_err(Error::from)) {
-            return Err((error, batch));
+            return Err((error, Box::new(batch)));
         }
         let mut state = self.state.borrow_mut();
         assert_eq!(state.durable, batch.start(), "one flush at a time");

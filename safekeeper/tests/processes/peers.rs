@@ -139,8 +139,8 @@ fn who_finds_its_uncommitted_wal_rotten_votes_no_more() {
     }
     // After an election without it, the files of a peer can take the place of the damaged ones.
     let dir = |index: usize| cluster.dir.0.join(index.to_string()).join(wal::TENANT.to_string()).join(wal::TIMELINE.to_string());
-    for index in 0..2 {
-        assert!(cluster.daemons[index].take().unwrap().stop().success());
+    for daemon in &mut cluster.daemons[..2] {
+        assert!(daemon.take().unwrap().stop().success());
     }
     std::fs::remove_dir_all(dir(0)).unwrap();
     std::fs::create_dir(dir(0)).unwrap();
@@ -230,8 +230,8 @@ fn what_a_quorum_has_becomes_committed_without_the_leader() {
     let second = [(1, START), (3, end)];
     let mut leaders = [cluster.elect(0, 3, &second), cluster.elect(1, 3, &second)];
     leaders.iter_mut().for_each(|leader| append_all(leader, 3, &writer, end, more));
-    for member in 0..3 {
-        cluster.daemons[member].take().unwrap().kill();
+    for daemon in &mut cluster.daemons[..3] {
+        daemon.take().unwrap().kill();
     }
     for member in 0..2 {
         cluster.start_one(member);

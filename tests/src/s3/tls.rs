@@ -23,6 +23,13 @@ impl Certificate {
         Certificate { file, key }
     }
 
+    /// A certificate for 127.0.0.1 that this one signs.
+    pub fn issue_for_loopback(&self, dir: &Path) -> Certificate {
+        let [file, key] = [&self.file, &self.key].map(|path| path.to_str().expect("a path in UTF-8"));
+        let extensions = ["-addext", "basicConstraints=CA:FALSE", "-addext", "subjectAltName=IP:127.0.0.1"];
+        Certificate::new(dir, "loopback", &[["-CA", file, "-CAkey", key], extensions].concat())
+    }
+
     /// Signs the certificate again, so that it ended a day ago.
     pub fn expired(self) -> Certificate {
         let file = self.file.with_extension("expired");

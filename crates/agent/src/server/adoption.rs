@@ -26,7 +26,7 @@ impl Server {
     pub(super) fn open_office(&self, machine: &Machine, tenure: Term) {
         let (fleet, office) = (&self.context.fleet, &self.context.office);
         let confirmed: Option<Term> = files::read_json(&service_files::private(machine, CONFIRMED_FILE)).ok().flatten();
-        let new = Some(tenure).filter(|_| tenure != Term::default() && confirmed != Some(tenure));
+        let new = (tenure != Term::default() && confirmed != Some(tenure)).then_some(tenure);
         office.set_confirmed(new.is_none());
         let (mut awake, list) = fleet.awake();
         // The host's own records are newer than the copies of its last tenure.

@@ -77,13 +77,17 @@ impl Watch {
         socket.set_read_timeout(Some(MISSED_AFTER))?;
         socket.set_write_timeout(Some(MISSED_AFTER))?;
         let mut lines = BufReader::new(socket);
-        while let Some(beat) = Some(link::read_line(&mut lines)?).filter(|_| self.is_peer(from, host_since)) {
+        loop {
+            let beat = link::read_line(&mut lines)?;
+            // The sender may have lost its place while the read waited.
+            if !self.is_peer(from, host_since) {
+                return Ok(());
+            }
             let (mut state, now) = self.state();
             let reply = state.node.answer(from, beat, now);
             drop(state);
             socket.write_all(&link::line_of(&reply)?)?;
         }
-        Ok(())
     }
 }
 

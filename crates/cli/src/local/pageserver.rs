@@ -36,7 +36,7 @@ pub fn run(dir: &Path, subcommand: &Command) -> Result<()> {
         Command::Drain { id, force, options, .. } => {
             let ordered = moves::drain(&cluster, *id, Drain { force: *force }, options.wait())?;
             let end = format!("{} has no tenants, and gets none until `ironpage pageserver drain {id} --cancel`", name(*id));
-            print_moves(&ordered, options, Some(end).filter(|_| !options.no_wait || ordered.moves.is_empty()))
+            print_moves(&ordered, options, (!options.no_wait || ordered.moves.is_empty()).then_some(end))
         }
         Command::Rebalance { dry_run, options } => {
             let ordered = moves::rebalance(&cluster, Rebalance { dry_run: *dry_run }, options.wait())?;

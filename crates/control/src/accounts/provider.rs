@@ -6,16 +6,19 @@ use super::{id_token, secrets};
 use crate::app::App;
 use crate::error::{Error, Result, quoted, with_causes};
 use crate::sealing::{self, Keys};
+use crate::tls::{self, Accept};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ironpage_control_api::{Attempt, AttemptResult, Code, Provider};
-use reqwest::{Certificate, Client, RequestBuilder};
+use reqwest::{Client, RequestBuilder};
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::sync::LazyLock;
 use std::time::Duration;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
 use url::{Host, Url, form_urlencoded};
 
 pub const ATTEMPT_SECONDS: i64 = 600;
@@ -224,14 +227,19 @@ fn token_request(
 }
 
 fn client(provider: &Provider) -> Result<Client> {
-    let mut builder = Client::builder().timeout(PATIENCE).redirect(reqwest::redirect::Policy::none());
-    if let Some(pem) = &provider.certificate_authority {
-        let certificates = Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|found| !found.is_empty());
-        let certificates =
-            certificates.ok_or_else(|| Error::invalid("certificate_authority has no certificate in PEM format"))?;
-        builder = certificates.into_iter().fold(builder.tls_built_in_root_certs(false), |it, one| it.add_root_certificate(one));
-    }
-    builder.build().map_err(|error| Error::invalid(format!("cannot prepare TLS for the provider: {}", with_causes(&error))))
+    let authorities = match &provider.certificate_authority {
+        Some(pem) => CertificateDer::pem_slice_iter(pem.as_bytes())
+            .map(|certificate| certificate.ok())
+            .collect::<Option<Vec<_>>>()
+            .map(tls::authorities)
+            .filter(|found| !found.is_empty())
+            .ok_or_else(|| Error::invalid("certificate_authority has no certificate in PEM format"))?,
+        None => tls::system_authorities(),
+    };
+    let failed = |why: String| Error::invalid(format!("cannot prepare TLS for the provider: {why}"));
+    let tls = tls::config(Accept::SignedBy(authorities)).map_err(|error| failed(error.to_string()))?;
+    let builder = Client::builder().timeout(PATIENCE).redirect(reqwest::redirect::Policy::none());
+    builder.tls_backend_preconfigured(tls).build().map_err(|error| failed(with_causes(&error)))
 }
 
 /// Secrets travel to these addresses, so they need TLS unless they are on this machine.

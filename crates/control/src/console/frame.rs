@@ -62,7 +62,7 @@ impl Frame {
 
     /// A field of the form whose `do` is `action`.
     pub fn field(&self, action: &'static str, name: &'static str, label: &'static str) -> Field {
-        Field::new(action, name, label, Some(&self.typed).filter(|_| self.was_sent(action)))
+        Field::new(action, name, label, self.was_sent(action).then_some(&self.typed))
     }
 
     pub fn was_sent(&self, action: &str) -> bool {

@@ -54,9 +54,8 @@ pub fn duration(seconds: impl Borrow<u64>) -> String {
     let seconds = *seconds.borrow();
     let parts = [(seconds / 86_400, "d"), (seconds / 3600 % 24, "h"), (seconds / 60 % 60, "min"), (seconds % 60, "s")];
     let shown = parts.iter().skip_while(|(number, _)| *number == 0).take(2).filter(|(number, _)| *number > 0);
-    Some(shown.map(|(number, unit)| format!("{number} {unit}")).collect::<Vec<_>>().join(" "))
-        .filter(|_| seconds > 0)
-        .unwrap_or("0 s".into())
+    let shown: Vec<_> = shown.map(|(number, unit)| format!("{number} {unit}")).collect();
+    if shown.is_empty() { "0 s".into() } else { shown.join(" ") }
 }
 
 pub fn milliseconds(milliseconds: impl Borrow<f64>) -> String {

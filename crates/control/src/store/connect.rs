@@ -2,17 +2,15 @@
 
 use super::{Link, down};
 use crate::error::{Result, with_causes};
+use crate::tls::{self, Accept};
 use ironpage_agent_wire::service::DATABASE_URL;
 use ironpage_agent_wire::{Agent, EndpointId};
 use std::path::Path;
-use std::sync::Arc;
 use tokio_postgres::Config;
 use tokio_postgres_rustls::MakeRustlsConnect;
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::{self, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 /// An operation's row must be durable before its steps begin. A dead process's transaction must not keep its locks.
 const SESSION: &str = "SET search_path = ironpage_control, pg_catalog; SET idle_in_transaction_session_timeout = '60s'; \
@@ -66,62 +64,15 @@ fn split_trust(url: &str) -> (String, Trust) {
 }
 
 fn tls_config(trust: Trust) -> std::result::Result<ClientConfig, String> {
-    // crates/auth/src/credentials.rs says why this is ring.
-    #[allow(deprecated)]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let anyone = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| error.to_string())?;
-    let authorities = match trust {
-        Trust::Anyone => return Ok(builder.dangerous().with_custom_certificate_verifier(anyone).with_no_client_auth()),
-        Trust::System => rustls_native_certs::load_native_certs().certs,
+    let accept = match trust {
+        Trust::Anyone => Accept::Anyone,
+        Trust::System => Accept::SignedBy(tls::system_authorities()),
         Trust::File(path) => {
-            CertificateDer::pem_file_iter(&path).map_err(|error| format!("cannot read {path}: {error}"))?.flatten().collect()
+            let certificates = CertificateDer::pem_file_iter(&path).map_err(|error| format!("cannot read {path}: {error}"))?;
+            Accept::SignedBy(tls::authorities(certificates.flatten()))
         }
     };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(authorities);
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
-}
-
-#[derive(Debug)]
-struct AnyCertificate(WebPkiSupportedAlgorithms);
-
-type Verified<T> = std::result::Result<T, rustls::Error>;
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Verified<ServerCertVerified> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Verified<HandshakeSignatureValid> {
-        verify_tls12_signature(message, certificate, signed, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Verified<HandshakeSignatureValid> {
-        verify_tls13_signature(message, certificate, signed, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
-    }
+    tls::config(accept).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

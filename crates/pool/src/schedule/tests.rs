@@ -27,7 +27,7 @@ impl World {
         let permits = Arc::new(AtomicUsize::new(permits));
         let free = permits.clone();
         let ask = move || {
-            free.fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1)).ok()?;
+            free.try_update(Relaxed, Relaxed, |count| count.checked_sub(1)).ok()?;
             Some(Box::new(Counted(free.clone())) as Permit)
         };
         World { schedule: Schedule::new(size, Box::new(ask)), now: Instant::now(), permits, slots: BTreeMap::new() }

@@ -75,13 +75,12 @@ pub(super) fn check_address(text: &str) -> Result<String, &'static str> {
 
 impl Vault {
     pub fn new(settings: &Settings) -> Result<Vault, String> {
-        let mut builder = Client::builder().redirect(reqwest::redirect::Policy::none()).timeout(ANSWER_MAX);
-        if let Some(file) = &settings.ca {
-            builder = builder.use_preconfigured_tls(tls::config(file).map_err(|error| match error {
-                crate::Error::Ca { file, problem } => format!("cannot use VAULT_CACERT {}: {problem}", file.display()),
-                other => other.to_string(),
-            })?);
-        }
+        let tls = tls::config(settings.ca.as_deref()).map_err(|error| match error {
+            crate::Error::Ca { file, problem } => format!("cannot use VAULT_CACERT {}: {problem}", file.display()),
+            other => other.to_string(),
+        })?;
+        let mut builder =
+            Client::builder().redirect(reqwest::redirect::Policy::none()).timeout(ANSWER_MAX).tls_backend_preconfigured(tls);
         if Url::parse(&settings.address).is_ok_and(|url| is_loopback(&url)) {
             builder = builder.no_proxy();
         }

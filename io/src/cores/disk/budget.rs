@@ -65,8 +65,8 @@ impl Budget {
             // An operation that is larger than the limit runs alone.
             operations <= 1 || (operations <= claim.in_flight_max.into() && bytes <= claim.in_flight_bytes_max)
         };
-        self.in_flight.fetch_update(AcqRel, Relaxed, |all| fits(all).then_some(all + own)).map_err(|_| Refusal::Full)?;
-        self.opens.fetch_update(Relaxed, Relaxed, charge).map(drop).map_err(|opens| {
+        self.in_flight.try_update(AcqRel, Relaxed, |all| fits(all).then_some(all + own)).map_err(|_| Refusal::Full)?;
+        self.opens.try_update(Relaxed, Relaxed, charge).map(drop).map_err(|opens| {
             // Another core has emptied the bucket meanwhile.
             self.in_flight.fetch_sub(own, Release);
             self.hold_back(opens)
@@ -123,7 +123,7 @@ impl Budget {
 
     pub(super) fn is_flush_due(&self, written: u64) -> bool {
         let add = |unflushed: u64| Some(if unflushed + written >= FLUSH_EVERY { 0 } else { unflushed + written });
-        self.unflushed.fetch_update(Relaxed, Relaxed, add).is_ok_and(|before| before + written >= FLUSH_EVERY)
+        self.unflushed.try_update(Relaxed, Relaxed, add).is_ok_and(|before| before + written >= FLUSH_EVERY)
     }
 }
 

@@ -87,7 +87,7 @@ impl Pool {
         }));
         if samples >= SAMPLES_MAX {
             // If two cores do this at the same time, old samples only fade sooner.
-            counts.iter().for_each(|count| _ = count.fetch_update(Relaxed, Relaxed, |count| (count > 0).then_some(count / 2)));
+            counts.iter().for_each(|count| _ = count.try_update(Relaxed, Relaxed, |count| (count > 0).then_some(count / 2)));
         }
         let before = self.summaries[row].swap(u64::from(samples) << 32 | u64::from(p99.unwrap_or(0)), Relaxed);
         before as u32 == 0 && p99.is_some()

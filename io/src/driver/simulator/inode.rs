@@ -76,7 +76,7 @@ impl Change {
 fn by_sector(offset: usize, len: usize) -> impl Iterator<Item = Range<usize>> {
     let end = offset + len;
     let next = move |at: &usize| Some((at / SECTOR + 1) * SECTOR).filter(|at| *at < end);
-    let starts = std::iter::successors(Some(offset).filter(|_| len > 0), next);
+    let starts = std::iter::successors((len > 0).then_some(offset), next);
     starts.map(move |at| at..end.min((at / SECTOR + 1) * SECTOR))
 }
 

@@ -71,7 +71,7 @@ impl<'a> Block<'a> {
 }
 
 /// The block references of a record. Nearly all records have at most two, which need no allocation.
-pub type Blocks<'a> = smallvec::SmallVec<[Block<'a>; 2]>;
+pub type Blocks<'a> = smallvec::SmallVec<Block<'a>, 2>;
 
 /// A decoded record. All slices point into the bytes it was decoded from.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -262,7 +262,7 @@ pub fn prune_and_freeze(source: &Source<'_>, out: &mut Vec<u8>) -> Option<()> {
 
 /// Writes each freeze plan with its share of `offsets`. `None` unless the plans use all of them.
 fn end_with_plans(mut delta: DeltaWriter<'_>, plans: &[u8], mut offsets: Reader<'_>) -> Option<()> {
-    for plan in plans.chunks_exact(FREEZE_PLAN) {
+    for plan in plans.as_chunks::<FREEZE_PLAN>().0 {
         // xmax, infomask2, infomask, frzflags, a byte of padding, ntuples.
         let mut plan = Reader::new(plan);
         let (change, _, count) = (plan.take(9)?, plan.u8()?, plan.u16()?);

@@ -46,7 +46,7 @@ impl Run {
 ///
 /// Nearly every update of a full page is followed by this, so it does little work for line pointers without a gap before them.
 fn pack(page: &mut Page, bounds: Bounds) -> Result<usize, RedoError> {
-    let mut runs = SmallVec::<[Run; 128]>::new();
+    let mut runs = SmallVec::<Run, 128>::new();
     // The current run: its first line pointer, the end of its items, and the distance that they move.
     let (mut first, mut end, mut by) = (0, bounds.special as u32, 0u32);
     let mut to = end;

@@ -45,7 +45,7 @@ pub fn slru_pages(postgres: &Scratch, slru: SlruKind) -> BTreeMap<u32, Vec<u8>> 
     for (name, path) in files_in(&postgres.path(slru.directory())) {
         let segment = u32::from_str_radix(&name, 16).expect("a segment's name");
         let bytes = std::fs::read(path).expect("a segment");
-        for (index, page) in bytes.chunks_exact(PAGE_SIZE).enumerate() {
+        for (index, page) in bytes.as_chunks::<PAGE_SIZE>().0.iter().enumerate() {
             pages.insert(segment * SLRU_PAGES_PER_SEGMENT + index as u32, page.to_vec());
         }
     }

@@ -499,7 +499,7 @@ fn noise_never_panics() {
         let rmgr = Rmgr::ALL[noise() as usize % Rmgr::ALL.len()];
         let mut data: Vec<u8> = (0..noise() % 96).map(|_| noise() as u8).collect();
         // Very small and very large numbers pass more checks than others, and so reach more code.
-        for word in data.chunks_exact_mut(4) {
+        for word in data.as_chunks_mut::<4>().0 {
             match noise() % 4 {
                 0 => word.copy_from_slice(&(noise() as u32 % 8).to_le_bytes()),
                 1 => word.copy_from_slice(&(u32::MAX - noise() as u32 % 4).to_le_bytes()),

@@ -271,7 +271,7 @@ impl Author {
             let rel = self.some_relation(branch);
             let (wal, random) = self.wal(branch);
             let is_droppable = wal.fork(rel, Fork::Main).is_some_and(|contents| contents.blocks <= NEAR_BLOCKS);
-            let dropped = Some(rel).filter(|_| is_droppable && random.chance(100));
+            let dropped = (is_droppable && random.chance(100)).then_some(rel);
             wal.end_transaction(dropped, random);
             self.history.tally.count(Event::Drop.name(), dropped.is_some().into());
         }

@@ -65,7 +65,7 @@ async fn read_newest(shared: &Shared, branch: usize, random: &mut Random) -> Res
     for _ in 0..random.between(1, 8) {
         let end = state.end_for(term);
         let requests = some_requests(random, |random| {
-            let (lsn, horizon) = (Some(end).filter(|_| random.chance(100)), some_lsn(wal, end, random));
+            let (lsn, horizon) = (random.chance(100).then_some(end), some_lsn(wal, end, random));
             Request { term, lsn, horizon, ..some_request(wal, end, random) }
         });
         if !connection.exchange(&requests).await? {

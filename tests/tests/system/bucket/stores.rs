@@ -83,6 +83,26 @@ fn the_certificate_and_the_addressing_of_a_store_are_remembered() {
     fs::remove_dir_all(dir).unwrap();
 }
 
+#[test]
+fn trusts_the_systems_certificates_and_needs_none_without_tls() {
+    let (dir, cluster) = (Stock::scratch("s3-system-ca"), Cluster::prepare("system-ca"));
+    let [ca, other] = ["ca", "other"].map(|name| Certificate::new(&dir, name, &[]));
+    let (with_tls, plain) = (Server::start(), Server::start());
+    with_tls.use_tls(&ca.issue_for_loopback(&dir));
+    let restore = |server: &Server, trusted: &Path| {
+        let mut command = starting(&cluster, &["restore"], &server.arguments());
+        command.env("SSL_CERT_FILE", trusted).env_remove("SSL_CERT_DIR");
+        exits(1, command).concat()
+    };
+    assert_says(&restore(&with_tls, &other.file), "is not trusted");
+    assert_eq!(with_tls.count(|_| true), 0);
+    for (server, trusted) in [(&with_tls, ca.file.as_path()), (&plain, Path::new("/dev/null"))] {
+        assert_says(&restore(server, trusted), "no cluster");
+        assert!(server.count(|_| true) > 0);
+    }
+    fs::remove_dir_all(dir).unwrap();
+}
+
 fn round_trip(name: &str, endpoint: &str, credentials: &Path, options: &[&str]) {
     let url = format!("s3://{}/round/trip", s3::BUCKET);
     let store = ["--bucket", &url, "--s3-endpoint", endpoint, "--s3-credentials", credentials.to_str().unwrap()];

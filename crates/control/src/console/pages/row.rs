@@ -138,7 +138,7 @@ impl Input<'_> {
     fn new_value(&self) -> Option<String> {
         // A visitor who types into a field that was NULL need not also clear its box.
         let is_filled = self.was.as_deref() == Some(&fingerprint(None)) && !self.text.is_empty();
-        let value = Some(self.text.as_str()).filter(|_| !self.is_null || is_filled);
+        let value = (!self.is_null || is_filled).then_some(self.text.as_str());
         let literal = |value: &str| escape_literal(&value.replace('\n', if self.has_crlf { "\r\n" } else { "\n" }));
         (self.was.as_deref() != Some(&fingerprint(value))).then(|| value.map_or("NULL".into(), literal))
     }

@@ -99,7 +99,7 @@ struct Month {
 impl Month {
     /// Takes `2027-01`. Without it, the month is the present one.
     fn of(text: Option<&str>) -> Result<Month> {
-        let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
+        let today = Timestamp::now().to_zoned_datetime(TimeZone::UTC).date();
         let parse =
             |text| format!("{text}-01").parse().map_err(|_| Error::invalid(format!("{} is no month like 2027-01", quoted(text))));
         let first = text.map_or(Ok(today.first_of_month()), parse)?;

@@ -2,6 +2,7 @@
 
 use super::*;
 use ironpage_tests::provider::Provider;
+use ironpage_tests::s3::{Certificate, Server};
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 
@@ -159,4 +160,26 @@ fn the_provider_signs_in_the_right_people_and_only_with_a_good_token() {
     ] {
         assert_eq!(email_of(person(name, claims)), format!("{name}@acme.test"));
     }
+}
+
+#[test]
+fn the_providers_certificate_must_come_from_the_named_authority() {
+    let (platform, dir) = (Platform::up("provider-tls", &[]), ironpage_tests::Stock::scratch("provider-tls"));
+    platform.wait_healthy();
+    let [ca, other] = ["ca", "other"].map(|name| Certificate::new(&dir, name, &[]));
+    // It is no provider, but its refusal shows that the handshake succeeded.
+    let server = Server::start();
+    server.use_tls(&ca.issue_for_loopback(&dir));
+    let pem = |file| json!(std::fs::read_to_string(file).unwrap());
+    for (authority, reason) in [
+        (pem(&ca.file), "it answers with status"),
+        (pem(&other.file), "UnknownIssuer"),
+        (Value::Null, "UnknownIssuer"),
+        (pem(&ca.key), "has no certificate"),
+    ] {
+        let provider =
+            json!({ "name": "Acme", "issuer": server.endpoint(), "client_id": "id", "certificate_authority": authority });
+        platform.caller(&platform.key).is_refused("PATCH", "/v1/settings", json!({ "provider": provider }), (422, reason));
+    }
+    std::fs::remove_dir_all(dir).unwrap();
 }
