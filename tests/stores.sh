@@ -9,7 +9,7 @@
 # MinIO is at https://s3.localhost:PORT instead, with the self-signed certificate DIR/certs/public.crt.
 set -euo pipefail
 programs=$(realpath -m "$(dirname "${BASH_SOURCE[0]}")/../target/stores")
-rclone_version=1.75.2
+rclone_version=1.76.1
 
 die() { echo "stores: $*" >&2; exit 1; }
 
