@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Prints the path of axe-core's script, which checks a page for accessibility. The first run downloads it with npm into target/axe.
 set -euo pipefail
-version=4.14.1 sha256=e6b0ce02b84d892e2e33e403485e7f3d6c29e2be6df65daf44d89ba564139745
+version=4.14.2 sha256=e371a5d1ea99627ab4c1a55c4bcea983e309887f5e86d91472c28a56c84f4d5c
 script=$(realpath -m "$(dirname "${BASH_SOURCE[0]}")/../target/axe/$version.js")
 
 if [ ! -f "$script" ]; then

@@ -12,9 +12,7 @@ if ! cmp -s "$here/requirements.txt" requirements.txt; then
 fi
 if ! cmp -s "$here/package.json" installed.json; then
     cp "$here/package.json" .
-    # Prisma's install scripts download native engines. The tests use the WebAssembly build that its package has.
-    # That build needs an adapter of version 7, which can read columns of type `name`.
-    npm install --silent --ignore-scripts --no-package-lock --no-audit --no-fund
+    npm install --loglevel error --engine-strict --ignore-scripts --no-package-lock --no-audit --no-fund
     cp package.json installed.json
 fi
 

@@ -16,7 +16,6 @@ dns.lookup = (_, options, callback) => lookup("127.0.0.1", options, callback);
 const defaultEndpoint = neonConfig.fetchEndpoint;
 neonConfig.fetchEndpoint = (host, port) => `https://${host}:${port}/sql`;
 neonConfig.wsProxy = (host, port) => `${host}:${port}/v2`;
-neonConfig.webSocketConstructor = require("ws");
 
 async function overHttp() {
   const sql = neon(connectionString);

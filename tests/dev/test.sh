@@ -115,7 +115,7 @@ soak() {
 clients() {
     local major
     prepare
-    command -v npm >/dev/null || die "clients: npm is missing; install Node.js 20 or later"
+    command -v npm >/dev/null || die "clients: npm is missing; install Node.js 26 or later"
     [ -n "$chosen" ] || all_versions
     build ci
     for major in "${!pg_configs[@]}"; do

@@ -178,22 +178,31 @@ fn neons_api_client_gets_the_answers_of_its_specification() {
 
 #[test]
 #[ignore = "installs clients from PyPI, npm and Debian"]
-fn prisma_migrates_and_leaves_no_lock_behind() {
+fn prisma_migrates_queries_and_leaves_no_lock_behind() {
     on_both("prisma", |platform, uri| {
         let dir = INSTALLED.join("prisma-project");
         let _ = std::fs::remove_dir_all(&dir);
         run(Command::new("cp").arg("-r").arg(SOURCES.join("prisma")).arg(&dir));
         let prisma = |arguments: &str| {
             let mut node = node(platform, uri);
-            // Prisma would download its native engines even though the configuration selects the one in WebAssembly.
-            node.env("PRISMA_SCHEMA_ENGINE_BINARY", "/bin/false").env("PRISMA_QUERY_ENGINE_LIBRARY", "/bin/false");
-            node.env("CHECKPOINT_DISABLE", "1").current_dir(&dir);
-            run(node.arg(INSTALLED.join("node_modules/prisma/build/index.js")).args(arguments.split(' ')))
+            node.env("DO_NOT_TRACK", "1").env("NO_UPDATE_NOTIFIER", "1").env("HOME", &dir).current_dir(&dir);
+            // In CI, Prisma would not remember from which state it plans the next migration.
+            node.env("CI", "false").arg(INSTALLED.join("node_modules/prisma/dist/prisma.js"));
+            run(node.args(arguments.split(' ')))
         };
-        assert!(prisma("migrate deploy").contains("successfully applied"));
-        assert!(prisma("migrate deploy").contains("No pending migrations"));
-        assert_eq!(platform.sql(uri, "select count(finished_at) from _prisma_migrations"), "2");
-        assert_eq!(platform.sql(uri, "insert into \"Item\" (name) values ('pen') returning id, price"), "1|0");
+        let migrate = |name: &str| {
+            prisma("contract emit");
+            prisma(&format!("migration plan --name {name}"));
+            assert!(prisma("db migrate").contains(name));
+        };
+        migrate("items");
+        let contract = std::fs::read_to_string(dir.join("contract.prisma")).unwrap();
+        std::fs::write(dir.join("contract.prisma"), contract.replace("// The second migration adds this: ", "")).unwrap();
+        migrate("prices");
+        assert!(!prisma("db migrate").contains("prices"));
+        prisma("db verify");
+        run(node(platform, uri).arg(dir.join("queries.js")));
+        assert_eq!(platform.sql(uri, "insert into \"Item\" (name) values ('pen') returning price"), "0");
         assert_eq!(platform.sql(uri, "select count(*) from pg_locks where locktype = 'advisory'"), "0");
     });
 }
