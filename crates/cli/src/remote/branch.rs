@@ -66,11 +66,13 @@ pub fn run(scope: &Scope<'_>, subcommand: &Command) -> Result<ExitCode> {
             })?;
         }
         Command::Delete { name, recursive, keep_children, if_exists, purge, json } => {
-            if *purge
-                && unless(Code::NotFound, scope.branch(name))?.is_none()
-                && unless(Code::NotFound, deleted::purge_branch(scope, name, Format::of(*json)))?.is_some()
-            {
-                return Ok(ExitCode::SUCCESS);
+            if *purge && unless(Code::NotFound, scope.branch(name))?.is_none() {
+                let kept = unless(Code::NotFound, deleted::branches(scope))?.unwrap_or_default();
+                let kept = Vec::from_iter(kept.into_iter().map(|it| (it.id, it.name)));
+                if deleted::is_meant("branch", name, &kept, &scope.command("branch purge"))? {
+                    deleted::purge_branch(scope, name, Format::of(*json))?;
+                    return Ok(ExitCode::SUCCESS);
+                }
             }
             let reach = if *keep_children { Reach::KeepChildren } else { Reach::of(*recursive) };
             let delete = || delete(scope, name, reach, purge.then_some("true"));

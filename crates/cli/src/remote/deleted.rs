@@ -2,7 +2,7 @@
 
 use super::target::{Scope, Target};
 use super::{branch_list, project};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::output::text::{local_time, quoted, table};
 use crate::output::{self, Format};
 use ironpage_cluster::time;
@@ -21,6 +21,24 @@ pub fn projects(target: &Target) -> std::result::Result<Vec<DeletedProject>, iro
     target.client.list(PROJECTS, "projects")
 }
 
+pub fn branches(scope: &Scope<'_>) -> Result<Vec<DeletedBranch>> {
+    Ok(scope.client().list(&scope.path(BRANCHES), "branches")?)
+}
+
+/// Whether `delete --purge` means one of the `kept` ids and names. Only an id does: by name, a repeated command would destroy an
+/// earlier namesake.
+pub fn is_meant(kind: &str, given: &str, kept: &[(String, String)], purge: &str) -> Result<bool> {
+    let commands = Vec::from_iter(kept.iter().filter(|(_, name)| name == given).map(|(id, _)| format!("`{purge} {id}`")));
+    if commands.is_empty() {
+        return Ok(kept.iter().any(|(id, _)| id == given));
+    }
+    Err(Error::Refused(format!(
+        "there is no {kind} {}, but one that was deleted earlier is kept for an undelete. To remove that for good, run {}",
+        quoted(given),
+        commands.join(" or ")
+    )))
+}
+
 pub fn list_projects(target: &Target, format: Format) -> Result<()> {
     let all = projects(target)?;
     let row = |it: &DeletedProject| {
@@ -31,7 +49,7 @@ pub fn list_projects(target: &Target, format: Format) -> Result<()> {
 }
 
 pub fn list_branches(scope: &Scope<'_>, format: Format) -> Result<()> {
-    let all: Vec<DeletedBranch> = scope.client().list(&scope.path(BRANCHES), "branches")?;
+    let all = branches(scope)?;
     let row =
         |it: &DeletedBranch| [it.name.clone(), it.id.clone(), local_time(Some(&it.deleted_at)), local_time(Some(&it.purge_at))];
     output::answer(format, &all, || table(["NAME", "ID", "DELETED", "KEPT UNTIL"], all.iter().map(row)))

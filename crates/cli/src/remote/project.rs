@@ -39,7 +39,10 @@ pub fn run(target: &Target, subcommand: &Command) -> Result<()> {
         Command::Delete { name, recursive, purge, json } => {
             refuse_other_organisation(target, name)?;
             if *purge && unless(Code::NotFound, target.scope(Some(name)))?.is_none() {
-                return deleted::purge_project(target, name, Format::of(*json));
+                let kept = Vec::from_iter(deleted::projects(target)?.into_iter().map(|it| (it.id, it.name)));
+                if deleted::is_meant("project", name, &kept, "ironpage project purge")? {
+                    return deleted::purge_project(target, name, Format::of(*json));
+                }
             }
             let scope = target.scope(Some(name))?;
             let name = printable(&scope.project.name);

@@ -30,6 +30,7 @@ fn a_deletion_says_how_to_undo_it_and_a_purge_cannot_be_undone() {
     assert!(follow(&user, &said, "undelete").success().contains("is back and protected"));
     user.must(&["branch", "set", "staging", "--unprotect"]);
     assert!(user.json(&["branch", "delete", "staging"])["purge_at"].is_string());
+    user.must(&["branch", "purge", "staging"]);
     user.must(&["branch", "delete", "staging", "--purge", "--if-exists"]);
     user.is_refused(&["branch", "undelete", "staging"], "it was purged");
 
@@ -46,6 +47,29 @@ fn a_deletion_says_how_to_undo_it_and_a_purge_cannot_be_undone() {
     assert_eq!(user.json(&["project", "delete", "short", "--recursive", "--purge"]), json!({ "deleted": "short" }));
     assert_eq!(user.json(&["project", "list", "--deleted"]), json!([]));
     user.is_refused(&["project", "undelete-period", "0"], "only an administrator");
+}
+
+#[test]
+fn a_repeated_purging_deletion_spares_an_earlier_namesake() {
+    let platform = Platform::shared();
+    let (organisation, user) = (platform.organisation("repeating"), User::new("repeating"));
+    let key =
+        platform.caller(&platform.key).must("POST", &format!("{organisation}/keys"), json!({ "name": "a", "role": "admin" }));
+    user.login(&url(platform), platform, text(&key["secret"])).success();
+    user.must(&["project", "create", "blog"]);
+    user.must(&["branch", "create", "staging", "--protect"]);
+    user.must(&["branch", "set", "staging", "--unprotect"]);
+    for (kind, name, option) in [("branch", "staging", "--if-exists"), ("project", "blog", "--recursive")] {
+        user.must(&[kind, "delete", name, option]);
+        let kept = user.json(&[kind, "list", "--deleted"]);
+        let id = text(&kept[0]["id"]);
+        user.must(&[kind, "create", name]);
+        user.must(&[kind, "delete", name, option, "--purge"]);
+        user.is_refused(&[kind, "delete", name, option, "--purge"], id);
+        assert_eq!(user.json(&[kind, "list", "--deleted"]), kept);
+        user.must(&[kind, "delete", id, option, "--purge"]);
+        assert_eq!(user.json(&[kind, "list", "--deleted"]), json!([]));
+    }
 }
 
 #[test]
