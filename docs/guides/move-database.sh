@@ -102,6 +102,7 @@ fingerprint() {
 check_servers() {
     require source "SELECT current_setting('server_version_num')::int >= 150000" 'the source needs Postgres 15 or later'
     require target "SELECT current_setting('server_version_num')::int >= 150000" 'the target needs Postgres 15 or later'
+    require source 'SELECT NOT pg_is_in_recovery()' 'the source is a replica: use the address of the server that takes writes'
     require source "SELECT current_setting('wal_level') = 'logical'" 'the source needs wal_level = logical, and then a restart'
     require source "SELECT count(*) + 2 <= current_setting('max_replication_slots')::int FROM pg_replication_slots" \
         'the source needs two free replication slots: drop one, or raise max_replication_slots'
@@ -250,7 +251,7 @@ check_target_follows() {
         'If you did that, enable it again. After a restore of the target, run give-up, and copy into a new database.'
     require source "SELECT count(*) = 1 FROM :slots s WHERE slot_name = :'slot' AND wal_status IS DISTINCT FROM 'lost'" \
         "this source has no usable slot $slot: check that SOURCE is no copy or branch of the real one" \
-        'If the real one has lost its slot, run give-up, and copy into a new database.'
+        'If the real one has lost its slot, run give-up, and copy into a new database. Never create the slot again: the target would miss changes.'
 }
 
 PROGRESS="SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*) FROM pg_subscription_rel JOIN :ours o ON o.oid = srsubid"
