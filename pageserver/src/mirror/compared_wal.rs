@@ -27,7 +27,7 @@ pub enum Compared {
 
 /// A record with a good CRC.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Seen {
+pub(super) struct Seen {
     start: Lsn,
     end: Lsn,
     crc: u32,
@@ -66,7 +66,7 @@ pub async fn compare_wal(
 }
 
 /// The whole records in `bytes`, up to the first damage. `begin` is the start of a page or the end of a record.
-fn records(begin: Lsn, bytes: &[u8]) -> Vec<Seen> {
+pub(super) fn records(begin: Lsn, bytes: &[u8]) -> Vec<Seen> {
     let first = if begin.page_offset() == 0 { first_record_end(begin, bytes).ok().flatten() } else { Some(begin) };
     let Some(mut stream) = first.map(|first| WalStream::new(first, Verify::Crc)) else { return Vec::new() };
     let (rest, mut seen) = (bytes.get(stream.position().since(begin) as usize..).unwrap_or_default(), Vec::new());
@@ -79,7 +79,7 @@ fn records(begin: Lsn, bytes: &[u8]) -> Vec<Seen> {
 }
 
 /// Where the two have different intact records. Other differences, such as in the padding between records, are only damage.
-fn first_difference(ours: &[Seen], theirs: &[Seen]) -> Option<Lsn> {
+pub(super) fn first_difference(ours: &[Seen], theirs: &[Seen]) -> Option<Lsn> {
     let differs = |their: &&Seen| {
         ours.get(ours.partition_point(|our| our.end <= their.start)).is_some_and(|our| our.start < their.end && our != *their)
     };

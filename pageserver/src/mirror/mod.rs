@@ -15,6 +15,7 @@ pub(crate) mod compared_wal;
 mod config;
 pub(crate) mod contents;
 mod deletion;
+mod disputed_wal;
 mod encryption;
 mod error;
 mod fork;

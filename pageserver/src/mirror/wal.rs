@@ -1,6 +1,7 @@
 //! Archives a tenant's WAL. It comes from the safekeepers, so the archive does not wait for ingest.
 
 use super::contents::Contents;
+use super::disputed_wal::dispute;
 use super::problems::Task;
 use super::publish::{Facts, Inherited};
 use super::tenant::{Mirror, RETRY_MAX};
@@ -8,10 +9,11 @@ use super::{MirrorError, REQUESTS_MAX, TRANSFERS_MAX, in_parallel, verified_wal}
 use crate::branches::{Branches, has_heir};
 use crate::metadata::{BranchKind, BranchState, State};
 use crate::receiver::{Position, positions};
-use crate::timeline::Timeline;
+use crate::timeline::{Timeline, TimelineError};
 use ironpage_bucket::archive::{Archive, Job, Needs};
 use ironpage_bucket::owner::Head;
 use ironpage_bucket::{Bytes, Finding, Put};
+use ironpage_daemon::cli::Address;
 use ironpage_daemon::warn;
 use ironpage_io::cores::on_helper;
 use ironpage_io::futures::race;
@@ -334,12 +336,12 @@ impl Mirror {
                 .await?
         } else {
             let members = branches.state().branch(self.tenant, id).map_or(Vec::new(), |branch| self.shared.pool.of(branch));
-            let Some((crc, ours)) = verified_wal::read(timeline, members, piece).await? else {
+            let Some((crc, ours)) = verified_wal::read(timeline, members.clone(), piece).await? else {
                 self.wal.with(id, |archive| archive.trimmed(piece));
                 return Ok(Finding::Intact);
             };
             if let Job::Upload(how) = job {
-                self.upload_wal(item, ours.into(), how).await?;
+                self.upload_wal((timeline, members), piece, ours.into(), how).await?;
                 self.wal.with(id, |archive| archive.stored(piece, crc, now()));
                 return Ok(Finding::Intact);
             }
@@ -354,12 +356,21 @@ impl Mirror {
         Ok(finding)
     }
 
-    /// An object with other content is put aside first, for an operator to look at.
-    pub async fn upload_wal(&self, item: Item, bytes: Bytes, how: Put) -> Result<(), MirrorError> {
-        let key = item.key(self.tenant);
+    /// An object with other content stays if it may be the right one. Otherwise it is put aside first, for an operator to look at.
+    pub async fn upload_wal(
+        &self,
+        (timeline, members): (&Timeline, Vec<Address>),
+        piece: WalPiece,
+        bytes: Bytes,
+        how: Put,
+    ) -> Result<(), MirrorError> {
+        let key = Item::Wal(timeline.id(), piece).key(self.tenant);
         if how == Put::Replace {
             self.may_delete().await?;
             if let Some(other) = self.bucket().get(&key, bytes.len() as u64).await?.filter(|other| !bytes.starts_with(other)) {
+                if let Some(why) = dispute(timeline, members, piece, bytes.clone(), Some(other.clone())).await {
+                    return Err(TimelineError::Unavailable { timeline: timeline.id(), why }.into());
+                }
                 self.bucket().put(&format!("damaged/{key}"), other, Put::New).await?;
                 warn!("{key} differs from the safekeepers' WAL, and is replaced; damaged/{key} keeps it until you delete that");
             }

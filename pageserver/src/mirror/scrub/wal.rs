@@ -4,11 +4,14 @@ use super::{damaged, fault_of};
 use crate::branches::Branches;
 use crate::layers::{Condition, examine};
 use crate::metadata::{BranchKind, BranchRecord};
+use crate::mirror::disputed_wal::dispute;
 use crate::mirror::tenant::Mirror;
 use crate::mirror::{MirrorError, verified_wal};
 use crate::scrub::branch_in_words;
+use crate::timeline::Timeline;
 use ironpage_bucket::archive::Archive;
 use ironpage_bucket::{Bytes, Put};
+use ironpage_daemon::cli::Address;
 use ironpage_daemon::scrub::Outcome;
 use ironpage_io::time::now;
 use ironpage_layout::TimelineId;
@@ -42,6 +45,7 @@ impl Mirror {
         }
         let members = if branch.kind == BranchKind::Archive { Vec::new() } else { self.shared.pool.of(&branch) };
         let copy = if is_written { verified_wal::read(&timeline, members.clone(), piece).await } else { Ok(None) };
+        let copy = copy.map(|copy| copy.map(|(crc, bytes)| (crc, Bytes::from(bytes))));
         // Safekeepers may differ in the bytes before a timeline's start.
         let (own, failure) = (start.since(piece.begin) as usize.., Cell::new(None));
         let check = async |bytes: Bytes| match &copy {
@@ -57,6 +61,13 @@ impl Mirror {
         let was_gap = is_gap();
         let object = examine(self.bucket(), &key, piece.length(), check).await?;
         failure.take().map_or(Ok(()), Err)?;
+        // The small pieces of the last segment are too many to fetch from every safekeeper.
+        if let Ok(Some((_, good))) = &copy
+            && (piece.is_segment() || matches!(object, Condition::Damaged { .. }))
+            && let Some(why) = dispute(&timeline, members.clone(), piece, good.clone(), bytes_of(&object)).await
+        {
+            return Ok(damaged(format!("{}: {why}", branch_in_words(branches, &timeline))));
+        }
         let Some(fault) = fault_of(&object) else { return Ok(Outcome::Intact) };
         if !self.needed_wal(branches, &branch).contains(&piece) {
             return Ok(Outcome::NotNeeded);
@@ -73,7 +84,7 @@ impl Mirror {
             self.wal.with(id, |archive| archive.distrust(piece, now()));
         }
         let obstacle = match copy {
-            Ok(Some((crc, good))) => match self.replace_wal(item, good.into(), &object).await {
+            Ok(Some((crc, good))) => match self.replace_wal((&timeline, members), piece, good, &object).await {
                 Ok(()) => {
                     self.wal.with(id, |archive| archive.stored(piece, crc, now()));
                     self.note_loss(1);
@@ -83,7 +94,8 @@ impl Mirror {
             },
             Ok(None) => format!(
                 "The safekeepers no longer have this WAL. All tables are complete, but new branches and point-in-time restores \
-                 may fail between {} and a little after {}. Put the object back from a copy, or wait until it leaves the retention period",
+                 may fail between {} and a little after {}, and a replication slot cannot pass it. Put the object back from a copy, or \
+                 drop the slots that are behind it and wait until it leaves the retention period",
                 piece.begin, piece.end
             ),
             Err(error) => format!("The safekeepers give no good copy: {error}"),
@@ -91,11 +103,25 @@ impl Mirror {
         Ok(damaged(format!("{subject} is {fault}. {obstacle}")))
     }
 
-    async fn replace_wal(&self, item: Item, good: Bytes, old: &Condition) -> Result<(), MirrorError> {
+    async fn replace_wal(
+        &self,
+        (timeline, members): (&Timeline, Vec<Address>),
+        piece: WalPiece,
+        good: Bytes,
+        old: &Condition,
+    ) -> Result<(), MirrorError> {
         if let Condition::Damaged { bytes: Some(_), .. } = old {
-            return self.upload_wal(item, good, Put::Replace).await;
+            return self.upload_wal((timeline, members), piece, good, Put::Replace).await;
         }
         self.may_delete().await?;
-        Ok(self.bucket().put(&item.key(self.tenant), good, Put::Replace).await?)
+        Ok(self.bucket().put(&Item::Wal(timeline.id(), piece).key(self.tenant), good, Put::Replace).await?)
+    }
+}
+
+fn bytes_of(object: &Condition) -> Option<Bytes> {
+    match object {
+        Condition::Intact(bytes) => Some(bytes.clone()),
+        Condition::Damaged { bytes, .. } => bytes.clone(),
+        Condition::Missing => None,
     }
 }

@@ -201,6 +201,32 @@ fn a_slot_reads_old_wal_from_another_copy_if_one_is_damaged() {
     assert_eq!(inserted(&cluster), "1 2 3");
 }
 
+#[test]
+fn status_shows_damaged_wal_as_soon_as_a_slot_meets_it() {
+    let store = Server::start();
+    let cluster = up_on(&store, "slot-lost-wal", Duration::from_secs(1));
+    cluster.must(&["tenant", "set", "main", "--history", "0"]);
+    prepare(&cluster, &[("max_wal_size", "32MB"), ("min_wal_size", "32MB")]);
+    let segments = Vec::from_iter((1..=6).map(|id| fill_segment(&cluster, id)));
+    cluster.sql("checkpoint");
+    let mut holders = Vec::from_iter((0..3).map(|number| cluster.nth("safekeeper", number).data_dir));
+    holders.push(cluster.process("postgres", "main").data_dir);
+    wait_until("only the bucket has the WAL", MINUTE, || !holders.iter().any(|dir| has_file(dir, &segments[1])));
+    let key = store.objects().into_keys().find(|key| key.ends_with(&segments[1])).unwrap();
+    let good = store.get(&key).unwrap();
+    let mut bad = good.clone();
+    bad[70] ^= 1;
+    store.put(&key, bad);
+
+    assert_says(&cluster.try_sql("select pg_logical_slot_peek_changes('s', null, null)").unwrap_err(), "ironpage scrub");
+    wait_until("status reports the damage", MINUTE, || cluster.must(&["status"]).contains("`ironpage scrub --status`"));
+    cluster.must_fail(1, &["status", "--check"]);
+    assert_says(&exits(1, cluster.command(&["scrub", "--status"])).concat(), "a replication slot cannot pass it");
+    store.put(&key, good);
+    cluster.must(&["scrub"]);
+    assert_eq!(inserted(&cluster), "1 2 3 4 5 6");
+}
+
 /// A start copies the last segment from one safekeeper.
 #[test]
 fn a_slot_reads_the_last_segment_from_another_copy_if_one_is_damaged() {
