@@ -195,7 +195,9 @@ pub fn status(cluster: &Cluster) -> Result<Status> {
     }
     let unencrypted: u64 = bucket.tenants.iter().filter_map(|tenant| tenant.encryption.as_ref()?.unencrypted_bytes).sum();
     pending.extend((unencrypted > 0).then(|| format!("{} are still to be encrypted", progress::bytes(unencrypted))));
-    pending.extend(bucket.purging.iter().map(|id| format!("the bucket still has objects of the deleted tenant {id}")));
+    pending.extend(bucket.purging.iter().map(|id| {
+        format!("the bucket still has objects of the deleted tenant {id}, which also wait while one of its safekeepers is down")
+    }));
     let tenants = bucket.tenants.into_iter().map(|it| Tenant { id: it.id.to_string(), name: it.name, encryption: it.encryption });
     let mut tenants = Vec::from_iter(tenants);
     tenants.sort_by(|one, other| one.name.cmp(&other.name));

@@ -4,7 +4,7 @@ use super::Mirrors;
 use super::publish::Facts;
 use super::tenant::{Metadata, Mirror};
 use crate::branches::Branches;
-use crate::metadata::{BranchKind, BranchRecord};
+use crate::metadata::{BranchKind, BranchRecord, TenantState};
 use ironpage_bucket::archive::Archive;
 use ironpage_bucket::marker_files::RECOVERY_FILE;
 use ironpage_io::fs;
@@ -42,6 +42,8 @@ impl Mirrors {
         problems.extend(unrecovered.iter().map(ToString::to_string));
         problems.extend(shared.config.bucket.archive_problem());
         problems.extend(shared.config.bucket.key_problem());
+        // Such a tenant may wait for a safekeeper, and a rotation still wraps its keys.
+        let is_deleting = |id| branches.state().tenant(id).is_some_and(|tenant| tenant.state == TenantState::Deleting);
         Some(Status {
             is_replaced: match &shared.config.placements {
                 Some(placements) => placements.other_host().is_some(),
@@ -56,7 +58,7 @@ impl Mirrors {
             tenants: mirrors.iter().filter_map(|mirror| mirror.status(branches)).collect(),
             purging: mirrors
                 .iter()
-                .filter(|it| it.is_deleted(branches) && !it.is_fenced())
+                .filter(|it| (it.is_deleted(branches) || is_deleting(it.tenant)) && !it.is_fenced())
                 .map(|it| it.tenant.to_string())
                 .collect(),
             silent_pageservers: Vec::new(),

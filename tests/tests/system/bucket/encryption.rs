@@ -311,6 +311,24 @@ fn a_deleted_tenant_cannot_be_read_from_old_copies_once_its_wrapping_key_is_reti
 }
 
 #[test]
+fn a_deletion_that_waits_for_a_safekeeper_is_not_ready_for_erasure() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("erasure-waits"));
+    let safe = Safe::with_key(&cluster);
+    up(&cluster, &safe.options(&store, "key"));
+    cluster.must(&["tenant", "create", "leaving"]);
+    cluster.must(&["endpoint", "start", "leaving", "--tenant", "leaving", "--branch", "main"]);
+    cluster.must(&["endpoint", "stop", "leaving"]);
+    let id = id_of(&cluster, "leaving");
+    wait_settled(&cluster);
+    cluster.kill(&cluster.nth("safekeeper", 2));
+    cluster.must(&["tenant", "delete", "leaving", "--recursive"]);
+    assert_says(&exits(1, cluster.command(&["encryption", "status", "--check"])).concat(), &format!("deleted tenant {id}"));
+    cluster.start();
+    wait_settled(&cluster);
+    assert_eq!(objects_below(&store, &format!("tenants/{id}/")).len(), 1);
+}
+
+#[test]
 fn an_existing_bucket_is_encrypted_in_place_while_its_layers_are_only_there() {
     let (store, cluster) = (Server::start(), Cluster::prepare("converted"));
     let safe = Safe::with_key(&cluster);
