@@ -4,6 +4,7 @@ use crate::receiver::{Origin, WalSource};
 use crate::timeline::{Timeline, TimelineError};
 use ironpage_bucket::Bytes;
 use ironpage_daemon::cli::Address;
+use ironpage_io::time::timeout;
 use ironpage_io::{cores, yield_now};
 use ironpage_layout::Lsn;
 use ironpage_layout::bucket::WalPiece;
@@ -12,9 +13,11 @@ use ironpage_layout::lsn::WAL_PAGE_SIZE;
 use ironpage_layout::postgres::wal::page_header::{FIRST_IS_CONTRECORD, PageHeader};
 use ironpage_layout::postgres::wal::{Next, Verify, WalStream};
 use std::rc::Rc;
+use std::time::Duration;
 
 /// Bytes that are checked before other tasks get a turn.
 const BYTES_PER_TURN: usize = 128 << 10;
+const FLUSH_WAIT: Duration = Duration::from_secs(20);
 
 /// Why an attempt failed.
 pub(super) enum Refusal {
@@ -30,7 +33,23 @@ pub async fn read(
 ) -> Result<Option<(u32, Vec<u8>)>, TimelineError> {
     let (origin, head) = (Origin::of(timeline), timeline.committed_lsn());
     let read = async move || Ok(read_here(origin.into(), &safekeepers, piece, head).await?.map(|bytes| (crc32c(&bytes), bytes)));
-    cores::on_helper(read).await
+    match cores::on_helper(read).await {
+        Ok(read) => Ok(read),
+        Err(Refusal::Unread(error)) => Err(error),
+        Err(Refusal::Damaged(why)) => {
+            flush_changes_of(timeline, piece).await;
+            let why = format!("no safekeeper has intact WAL from {} to {}: {why}", piece.begin, piece.end);
+            Err(TimelineError::Unavailable { timeline: timeline.id(), why })
+        }
+    }
+}
+
+/// For a piece that may have no good copy. Its changes may be intact only in memory then, and a stop would lose them.
+pub async fn flush_changes_of(timeline: &Timeline, piece: WalPiece) {
+    if !timeline.is_deleted() && timeline.store().disk_consistent_lsn() < piece.end {
+        // The store reports a failure, and keeps trying.
+        let _ = timeout(FLUSH_WAIT, timeline.store().flush()).await;
+    }
 }
 
 /// Returns the piece from the first safekeeper that has it intact, or else from the archive.
@@ -79,12 +98,7 @@ pub async fn damage_of(
 }
 
 /// `head` is the end of committed WAL.
-async fn read_here(
-    origin: Rc<Origin>,
-    safekeepers: &[Address],
-    piece: WalPiece,
-    head: Lsn,
-) -> Result<Option<Vec<u8>>, TimelineError> {
+async fn read_here(origin: Rc<Origin>, safekeepers: &[Address], piece: WalPiece, head: Lsn) -> Result<Option<Vec<u8>>, Refusal> {
     let mut refused = 0;
     let source =
         |refused| WalSource::of(origin.clone(), safekeepers, head).with_archive_below(piece.begin).beginning_with(refused);
@@ -92,16 +106,11 @@ async fn read_here(
         let mut wal = source(refused);
         let bytes = match wal.read_range(piece.begin..piece.end).await {
             Err(_) if wal.is_trimmed() => return Ok(None),
-            read => read?,
+            read => read.map_err(Refusal::Unread)?,
         };
         match check(&origin, piece, &bytes, || source(refused)).await {
-            Ok(()) => return Ok(Some(bytes)),
-            Err(Refusal::Unread(error)) => return Err(error),
-            Err(Refusal::Damaged(why)) if refused + 1 >= safekeepers.len() => {
-                let why = format!("no safekeeper has intact WAL from {} to {}: {why}", piece.begin, piece.end);
-                return Err(TimelineError::Unavailable { timeline: origin.hello.timeline, why });
-            }
-            Err(Refusal::Damaged(_)) => refused += 1,
+            Err(Refusal::Damaged(_)) if refused + 1 < safekeepers.len() => refused += 1,
+            checked => return checked.map(|()| Some(bytes)),
         }
     }
 }

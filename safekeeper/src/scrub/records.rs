@@ -8,6 +8,7 @@ use super::source::Source;
 use crate::error::Error;
 use crate::limits::SCRUB_CHUNK_BYTES;
 use ironpage_layout::Lsn;
+use ironpage_layout::crc::crc32c_append;
 use ironpage_layout::lsn::{WAL_PAGE_SIZE, WAL_SEGMENT_SIZE, segment_file_name};
 use ironpage_layout::postgres::wal::page_header::{FIRST_IS_CONTRECORD, PageHeader};
 use ironpage_layout::postgres::wal::{Next, RECORD_HEADER_SIZE, Verify, WalStream};
@@ -49,13 +50,20 @@ impl Fault {
     }
 }
 
-/// Returns the WAL whose CRCs were checked. It may begin and end in other segments.
-pub async fn check(source: &mut impl Source, extent: &Extent, number: u64) -> Result<Range<Lsn>, Fault> {
+/// The records that have passed a check.
+pub struct Checked {
+    /// It may begin and end in other segments.
+    pub range: Range<Lsn>,
+    /// Over the records that begin in the segment. Copies with the same records have the same one, whatever their padding is.
+    pub digest: u32,
+}
+
+pub async fn check(source: &mut impl Source, extent: &Extent, number: u64) -> Result<Checked, Fault> {
     check_part(source, extent, extent.part(number)).await
 }
 
 /// The same for committed WAL that begins with a page, and lies within one segment.
-pub async fn check_part(source: &mut impl Source, extent: &Extent, part: Range<Lsn>) -> Result<Range<Lsn>, Fault> {
+pub async fn check_part(source: &mut impl Source, extent: &Extent, part: Range<Lsn>) -> Result<Checked, Fault> {
     let properties = &extent.properties;
     let first = match record_end_before(source, extent, part.start).await? {
         Some(end) => end,
@@ -66,11 +74,14 @@ pub async fn check_part(source: &mut impl Source, extent: &Extent, part: Range<L
         at = at + read(source, at, first.min(part.end)).await?.len() as u64;
     }
     let mut stream = WalStream::new(first, Verify::Crc).with_system_id(properties.system_id);
+    let mut digest = 0;
     while stream.record_end() < part.end.to_record_end() {
         let (record, at) = (stream.record_end(), stream.position());
         let with_valid = |fault| Fault { valid: first..record, ..fault };
         let damage = |why: &str| with_valid(Fault::in_record(record, at, why));
         match stream.next_record().map_err(|error| damage(&error.to_string()))? {
+            // The header has the CRC of the whole record.
+            Next::Record(it) if it.start >= part.start => digest = crc32c_append(digest, &it.bytes[..RECORD_HEADER_SIZE]),
             Next::Record(_) => {}
             Next::EndOfWal => return Err(damage("there are zeros in the place of committed WAL")),
             Next::NeedBytes if at >= extent.commit_lsn => return Err(damage("no record ends at commit_lsn")),
@@ -82,7 +93,7 @@ pub async fn check_part(source: &mut impl Source, extent: &Extent, part: Range<L
             }
         }
     }
-    Ok(first..stream.record_end())
+    Ok(Checked { range: first..stream.record_end(), digest })
 }
 
 /// Checks only the page headers of a segment.

@@ -1,6 +1,6 @@
 //! Checks one segment, and looks for a good copy if it is damaged.
 
-use super::records::{self, Fault};
+use super::records::{self, Checked, Fault};
 use super::source::{Candidate, Peer, Source};
 use super::{Extent, outcome_of};
 use crate::error::{Error, Result, replaced};
@@ -39,7 +39,7 @@ async fn try_check(registry: &Registry, id: Id, number: u64, covered: &mut Lsn) 
             return Ok(Outcome::Intact);
         }
         let checked = records::check(&mut reader(&extent), &extent, number).await;
-        *covered = checked.as_ref().map_or(Lsn::INVALID, |records| records.end);
+        *covered = checked.as_ref().map_or(Lsn::INVALID, |records| records.range.end);
         let Err(fault) = checked else { return Ok(Outcome::Intact) };
         // A single read may have gone wrong, so only a second fault counts.
         let outcome = if has_failed { repair(registry, &extent, number, &fault).await } else { None };
@@ -124,7 +124,7 @@ enum Refusal {
     OtherRecords(Lsn),
 }
 
-/// A repair from the first peer that has the committed part of the segment intact, or the reasons of all peers.
+/// A repair from the first peer that has the committed part of the segment intact, or why there is none.
 async fn good_copy(
     registry: &Registry,
     extent: &Extent,
@@ -132,43 +132,68 @@ async fn good_copy(
     fault: &Fault,
 ) -> std::result::Result<(Address, Repair), String> {
     let mut reasons = Vec::new();
-    for address in registry.context.peers.of(&extent.membership, registry.context.node) {
+    let mut peers = registry.context.peers.of(&extent.membership, registry.context.node).into_iter();
+    while let Some(address) = peers.next() {
         match repair_from(&address, extent, number, fault).await {
-            Ok(repair) => return Ok((address, repair)),
+            Ok((repair, digest)) => {
+                // WAL does not name its branch, so a file from another one can pass every check. It must not spread.
+                for other in peers {
+                    if fetch(&other, extent, number).await.is_ok_and(|(.., checked)| checked.digest != digest) {
+                        return Err(format!(
+                            "the copies of {address} and {other} have different records: see \"Copies that disagree\" in \
+                             docs/operations/scrub.md"
+                        ));
+                    }
+                }
+                return Ok((address, repair));
+            }
             Err(refusal) => reasons.push(format!("the copy of {address} {refusal}")),
         }
     }
     Err(if reasons.is_empty() { "there are no --peers".into() } else { reasons.join("; ") })
 }
 
-async fn repair_from(address: &Address, extent: &Extent, number: u64, fault: &Fault) -> std::result::Result<Repair, Refusal> {
+/// A peer's intact copy of the committed part of the segment.
+async fn fetch(address: &Address, extent: &Extent, number: u64) -> std::result::Result<(Peer, Vec<u8>, Checked), Refusal> {
     let (mut peer, part) = (Peer::connect(address, &extent.properties).await?, extent.part(number));
     let wal = peer.bytes(part.clone()).await?;
     // If the branch has lost commits (`CutBelowCommit`), the peer has other committed WAL at the same LSNs.
     if !extent.agrees_with(&peer.history().await?, part.end) {
         return Err(Refusal::OtherHistory);
     }
+    let checked = check_copy(&mut peer, extent, number, &wal).await?;
+    Ok((peer, wal, checked))
+}
+
+/// Also returns the [`Checked::digest`] of the peer's copy.
+async fn repair_from(
+    address: &Address,
+    extent: &Extent,
+    number: u64,
+    fault: &Fault,
+) -> std::result::Result<(Repair, u32), Refusal> {
+    let (mut peer, wal, Checked { range, digest }) = fetch(address, extent, number).await?;
     // No CRC says which copy is right before `first`, so the local bytes stay there.
-    let first = check_copy(&mut peer, extent, number, &wal).await?;
+    let (first, part) = (range.start, extent.part(number));
     let repair = merge(extent, number, wal, first, &fault.valid).await?;
-    if first <= part.start || check_copy(&mut peer, extent, number, &repair.wal).await.is_ok_and(|merged| merged == first) {
-        return Ok(repair);
+    if first <= part.start
+        || check_copy(&mut peer, extent, number, &repair.wal).await.is_ok_and(|merged| merged.range.start == first)
+    {
+        return Ok((repair, digest));
     }
     // The rest of a trimmed record has a damaged page header here. The bytes before the timeline's start cannot fail a check.
     drop(repair);
     let repair = merge(extent, number, peer.bytes(part).await?, extent.properties.start_lsn, &fault.valid).await?;
     check_copy(&mut peer, extent, number, &repair.wal).await?;
-    Ok(repair)
+    Ok((repair, digest))
 }
 
-/// Returns the LSN from which CRCs were checked.
-async fn check_copy(peer: &mut Peer, extent: &Extent, number: u64, wal: &[u8]) -> std::result::Result<Lsn, Fault> {
+async fn check_copy(peer: &mut Peer, extent: &Extent, number: u64, wal: &[u8]) -> std::result::Result<Checked, Fault> {
     // The segments around this one may be damaged on either side, or trimmed at the peer.
     match records::check(&mut Candidate { number, wal, others: &mut reader(extent) }, extent, number).await {
         Err(_) => records::check(&mut Candidate { number, wal, others: peer }, extent, number).await,
         checked => checked,
     }
-    .map(|records| records.start)
 }
 
 /// Copies the readable local bytes before `keep_until` into `wal`, and finds the blocks on this disk that cannot be read, or still

@@ -98,7 +98,10 @@ impl Mirror {
                  drop the slots that are behind it and wait until it leaves the retention period",
                 piece.begin, piece.end
             ),
-            Err(error) => format!("The safekeepers give no good copy: {error}"),
+            Err(error) => {
+                verified_wal::flush_changes_of(&timeline, piece).await;
+                format!("The safekeepers give no good copy: {error}")
+            }
         };
         Ok(damaged(format!("{subject} is {fault}. {obstacle}")))
     }

@@ -45,6 +45,19 @@ fn a_copy_that_differs_from_valid_records_is_refused() {
 }
 
 #[test]
+fn intact_copies_that_disagree_are_not_used() {
+    for foreign in [1, 2] {
+        let mut world = World::new(40);
+        let mut other = world.wal.clone();
+        add_other(&mut other);
+        world.commit(|wal| add(wal, &[100]));
+        world.overwrite(foreign, BORDER, &other.bytes()[BORDER.since(START) as usize..]);
+        world.overwrite(0, IN_OPEN, b"x");
+        assert_refused(&mut world, "have different records");
+    }
+}
+
+#[test]
 fn local_bytes_before_the_start_are_kept() {
     let mut world = World::new(22);
     world.overwrite(0, Lsn(START.0 - 9), b"ours");

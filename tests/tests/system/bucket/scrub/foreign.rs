@@ -49,6 +49,18 @@ fn a_siblings_segment_on_one_safekeeper_is_reported_and_never_replaces_the_objec
         assert!(fs::read(&victim).unwrap() == fs::read(file((number + 1) % 3, &x)).unwrap());
     }
 
+    // A lost file is not fetched from peers that disagree.
+    for (foreign, lost) in [(0, 1), (2, 1)] {
+        let [victim, missing] = [foreign, lost].map(|number| file(number, &x));
+        fs::copy(file(foreign, &y), &victim).unwrap();
+        fs::remove_file(&missing).unwrap();
+        assert_says(&scrub(&cluster, 1), "Copies that disagree");
+        assert!(!missing.exists());
+        fs::remove_file(&victim).unwrap();
+        scrub(&cluster, 0);
+        assert!(store.get(&key).unwrap() == good);
+    }
+
     // One safekeeper alone does not outweigh an object, but two do.
     store.put(&key, siblings.clone());
     (0..2).for_each(|number| cluster.kill(&cluster.nth("safekeeper", number)));

@@ -217,3 +217,22 @@ fn an_intact_object_is_not_blamed_for_damage_in_the_next_segment_of_the_safekeep
     wait_until("the pass ends", MINUTE, || of_bucket()["last"]["is_ordered"] == true);
     assert_eq!(of_bucket()["findings"], serde_json::json!([]));
 }
+
+#[test]
+fn commits_whose_wal_has_no_good_copy_are_flushed_and_survive_a_restart() {
+    let store = Server::start();
+    let cluster = up_on(&store, "scrub-flush", Duration::ZERO);
+    let (expected, closed) = (load(&cluster, 500), switch_wal(&cluster));
+    cluster.wait_safekeepers_level(MINUTE);
+    wait_confirmed(&cluster);
+    let segment = |number| files_in(&cluster.nth("safekeeper", number).data_dir).into_iter().find(|file| file.ends_with(&closed));
+    let copies = [0, 1, 2].map(|number| segment(number).unwrap());
+    let offset = fs::read(&copies[0]).unwrap().iter().rposition(|byte| *byte != 0).unwrap() - 100_000;
+    copies.iter().for_each(|file| invert(file, offset as u64));
+    invert_object(&store, &store.objects().into_keys().find(|key| key.ends_with(&closed)).unwrap(), offset);
+    scrub(&cluster, 1);
+    cluster.kill(&cluster.nth("pageserver", 0));
+    cluster.must(&["down"]);
+    cluster.start();
+    assert_eq!(cluster.sql(ALL_ROWS), expected);
+}
