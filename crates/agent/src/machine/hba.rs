@@ -3,8 +3,10 @@
 use super::settings::Machine;
 use std::net::IpAddr;
 
-/// The proxy checks passwords too, and lets no client be `postgres`. Only the agent can reach the socket.
-pub(crate) const HOSTED: &str = "# Made by Ironpage.\nlocal all postgres trust\nlocal all all scram-sha-256\n";
+/// The proxy checks passwords too, and lets no client be `postgres`. Only the agent can reach the socket. The last rule lets the
+/// extension refuse physical replication, because its message says what to use instead.
+pub(crate) const HOSTED: &str =
+    "# Made by Ironpage.\nlocal all postgres trust\nlocal all all scram-sha-256\nlocal replication all scram-sha-256\n";
 
 /// The methods that every supported Postgres knows (parse_hba_line, libpq/hba.c).
 const METHODS: [&str; 12] =

@@ -63,6 +63,10 @@ fn replication_leads_no_owner_to_a_library_or_a_physical_slot() {
     let platform = Platform::shared();
     let project = platform.project("escapes by slots");
     turn_on(platform, &project);
+    for uri in [&project.uri, &project.pooled_uri] {
+        let physical = format!("{uri}&replication=true");
+        is_refused(platform, &physical, "IDENTIFY_SYSTEM", "accept no replication connections for physical streams");
+    }
     let refused = |sql: &str, words: &str| is_refused(platform, &project.uri, sql, words);
     for plugin in ["adminpack", "/usr/lib/x86_64-linux-gnu/libz.so.1", "$libdir/file_fdw"] {
         let error =
