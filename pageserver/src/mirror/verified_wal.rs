@@ -25,23 +25,38 @@ pub(super) enum Refusal {
     Damaged(String),
 }
 
-/// Returns the piece and its CRC, or `None` if the safekeepers have deleted it.
-pub async fn read(
-    timeline: &Timeline,
-    safekeepers: Vec<Address>,
-    piece: WalPiece,
-) -> Result<Option<(u32, Vec<u8>)>, TimelineError> {
-    let (origin, head) = (Origin::of(timeline), timeline.committed_lsn());
-    let read = async move || Ok(read_here(origin.into(), &safekeepers, piece, head).await?.map(|bytes| (crc32c(&bytes), bytes)));
-    match cores::on_helper(read).await {
-        Ok(read) => Ok(read),
-        Err(Refusal::Unread(error)) => Err(error),
-        Err(Refusal::Damaged(why)) => {
-            flush_changes_of(timeline, piece).await;
-            let why = format!("no safekeeper has intact WAL from {} to {}: {why}", piece.begin, piece.end);
-            Err(TimelineError::Unavailable { timeline: timeline.id(), why })
+impl Refusal {
+    fn into_error(self, timeline: &Timeline, piece: WalPiece) -> TimelineError {
+        match self {
+            Refusal::Unread(error) => error,
+            Refusal::Damaged(why) => {
+                let why = format!("no safekeeper has intact WAL from {} to {}: {why}", piece.begin, piece.end);
+                TimelineError::Unavailable { timeline: timeline.id(), why }
+            }
         }
     }
+}
+
+/// A piece with its CRC, or `None` if the safekeepers have deleted it.
+type Found = Option<(u32, Vec<u8>)>;
+
+pub async fn read(timeline: &Timeline, safekeepers: Vec<Address>, piece: WalPiece) -> Result<Found, TimelineError> {
+    read_on_helper(timeline, safekeepers, piece).await.map_err(|refusal| refusal.into_error(timeline, piece))
+}
+
+/// Like [`read`], for a piece of which the bucket has no confirmed copy.
+pub async fn read_unconfirmed(timeline: &Timeline, safekeepers: Vec<Address>, piece: WalPiece) -> Result<Found, TimelineError> {
+    let read = read_on_helper(timeline, safekeepers, piece).await;
+    if let Err(Refusal::Damaged(_)) = read {
+        flush_changes_of(timeline, piece).await;
+    }
+    read.map_err(|refusal| refusal.into_error(timeline, piece))
+}
+
+async fn read_on_helper(timeline: &Timeline, safekeepers: Vec<Address>, piece: WalPiece) -> Result<Found, Refusal> {
+    let (origin, head) = (Origin::of(timeline), timeline.committed_lsn());
+    let read = async move || Ok(read_here(origin.into(), &safekeepers, piece, head).await?.map(|bytes| (crc32c(&bytes), bytes)));
+    cores::on_helper(read).await
 }
 
 /// For a piece that may have no good copy. Its changes may be intact only in memory then, and a stop would lose them.

@@ -336,7 +336,7 @@ impl Mirror {
                 .await?
         } else {
             let members = branches.state().branch(self.tenant, id).map_or(Vec::new(), |branch| self.shared.pool.of(branch));
-            let Some((crc, ours)) = verified_wal::read(timeline, members.clone(), piece).await? else {
+            let Some((crc, ours)) = verified_wal::read_unconfirmed(timeline, members.clone(), piece).await? else {
                 self.wal.with(id, |archive| archive.trimmed(piece));
                 return Ok(Finding::Intact);
             };

@@ -51,6 +51,8 @@ fn intact_copies_that_disagree_are_not_used() {
         let mut other = world.wal.clone();
         add_other(&mut other);
         world.commit(|wal| add(wal, &[100]));
+        // A loaded peer would send its recent WAL from memory.
+        world.unload();
         world.overwrite(foreign, BORDER, &other.bytes()[BORDER.since(START) as usize..]);
         world.overwrite(0, IN_OPEN, b"x");
         assert_refused(&mut world, "have different records");

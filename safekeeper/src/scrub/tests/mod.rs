@@ -314,9 +314,16 @@ fn a_power_loss_during_a_repair_loses_nothing() {
         interrupt_pass(&mut world, 0, written_bytes);
         world.cluster.run_for(Duration::from_micros(seed.pow(5)));
         world.lose_power(seed);
-        assert!(world.segment(0, at.segment()) == damaged || world.is_intact(at.segment()), "seed {seed}");
+        let is_undone = world.segment(0, at.segment()) == damaged;
+        assert!(is_undone || world.is_intact(at.segment()), "seed {seed}");
         world.start(0);
         world.cluster.run_for(3 * SECOND);
+        if is_undone && at != IN_CLOSED {
+            // After a crash, only the next flush proves where the WAL ends.
+            assert_damaged(&world.scrub(ScrubRequest::Report), "acknowledged WAL after it may be lost");
+            world.commit(|wal| add(wal, &[100]));
+            world.pass();
+        }
         assert!(world.scrub(ScrubRequest::Report).findings.is_empty() && world.is_intact(at.segment()), "seed {seed}");
         world.commit(|wal| add(wal, &[100]));
         world.cluster.run_for(6 * SECOND);
