@@ -154,47 +154,59 @@ fn a_file_is_not_evicted_while_its_object_waits_for_a_repair() {
     assert_eq!(cluster.sql(query), expected);
 }
 
-#[test]
-fn ingest_gets_past_wal_that_is_damaged_on_every_safekeeper() {
-    let store = Server::start();
-    let cluster = up_on(&store, "scrub-ingest", Duration::ZERO);
-    let (expected, closed) = (load(&cluster, 500), switch_wal(&cluster));
+/// Damages a record of `main` on all safekeepers, and kills the pageserver, which has it only in memory. A child reads it too.
+/// Returns the rows, the segment's name, its copies and the record's offset.
+fn damage_unflushed_wal(cluster: &Cluster) -> (String, String, [PathBuf; 3], usize) {
+    let (expected, closed) = (load(cluster, 500), switch_wal(cluster));
     cluster.wait_safekeepers_level(MINUTE);
     cluster.must(&["branch", "create", "child"]);
     cluster.must(&["endpoint", "start", "child"]);
     cluster.sql_on("child", "create table own()");
     cluster.must(&["endpoint", "stop", "child"]);
-    wait_confirmed(&cluster);
     cluster.must(&["endpoint", "stop", "main"]);
+    wait_confirmed(cluster);
     let segment = |number| files_in(&cluster.nth("safekeeper", number).data_dir).into_iter().find(|file| file.ends_with(&closed));
     let copies = [0, 1, 2].map(|number| segment(number).unwrap());
     let offset = fs::read(&copies[0]).unwrap().iter().rposition(|byte| *byte != 0).unwrap() - 1000;
+    cluster.kill(&cluster.nth("pageserver", 0));
     copies.iter().for_each(|file| invert(file, offset as u64));
+    (expected, closed, copies, offset)
+}
+
+fn assert_rows_of_both(cluster: &Cluster, expected: &str) {
+    for name in ["main", "child"] {
+        cluster.must(&["endpoint", "start", name]);
+        assert_eq!(cluster.sql_on(name, ALL_ROWS), expected);
+    }
+}
+
+#[test]
+fn ingest_gets_past_wal_that_is_damaged_on_every_safekeeper() {
+    let store = Server::start();
+    let cluster = up_on(&store, "scrub-ingest", Duration::ZERO);
     let pageserver = cluster.nth("pageserver", 0);
     let mut command = cluster.command_of(&pageserver);
-    cluster.kill(&pageserver);
-    let assert_rows = || {
-        cluster.must(&["endpoint", "start", "main"]);
-        assert_eq!(cluster.sql(ALL_ROWS), expected);
-        cluster.must(&["endpoint", "stop", "main"]);
-    };
-
-    let first = Load(start_again(&mut command, &pageserver));
-    assert_rows();
+    let (expected, ..) = damage_unflushed_wal(&cluster);
+    let _again = Load(start_again(&mut command, &pageserver));
+    assert_rows_of_both(&cluster, &expected);
     wait_logged(&pageserver, &["is damaged on every safekeeper, and was read from the bucket"]);
+}
 
-    // Without a good copy it stops, and goes on by itself once there is one.
+#[test]
+fn ingest_stops_without_a_good_copy_and_goes_on_once_there_is_one() {
+    let store = Server::start();
+    let cluster = up_on(&store, "scrub-ingest-stops", Duration::ZERO);
+    let pageserver = cluster.nth("pageserver", 0);
+    let mut command = cluster.command_of(&pageserver);
+    let (expected, closed, copies, offset) = damage_unflushed_wal(&cluster);
     invert_object(&store, &newest(&store, &closed), offset);
-    drop(first);
-    let _second = Load(start_again(&mut command, &pageserver));
+    let _again = Load(start_again(&mut command, &pageserver));
     wait_logged(&pageserver, &["ingest stopped at"]);
     cluster.must_fail(1, &["endpoint", "start", "child"]);
     invert(&copies[1], offset as u64);
     let resumed = || fs::read_to_string(&pageserver.log).unwrap().matches("it has found an intact copy of the WAL").count();
     wait_until("the branch and its child go on", MINUTE, || resumed() == 2);
-    assert_rows();
-    cluster.must(&["endpoint", "start", "child"]);
-    assert_eq!(cluster.sql_on("child", ALL_ROWS), expected);
+    assert_rows_of_both(&cluster, &expected);
 }
 
 #[test]
