@@ -89,7 +89,15 @@ pub fn rotate(path: &Path, saving: Option<&Saving<'_>>) -> Result<String> {
         }
         None => {}
     }
-    rewrite(&path, &keys).map(|()| keys.label())
+    let rewritten = rewrite(&path, &keys);
+    // The copy of a key that nothing uses would be in the way of the next attempt.
+    if let Some(Saving::File(copy)) = saving
+        && KeyFile::read(&path).is_ok_and(|present| present.label() != keys.label())
+        && rewritten.is_err()
+    {
+        let _ = fs::remove_file(copy);
+    }
+    rewritten.map(|()| keys.label())
 }
 
 /// Takes the old keys out of the file, once no tenant needs them. Returns their labels.

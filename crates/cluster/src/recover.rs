@@ -2,7 +2,6 @@
 
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
-use crate::restore::control_plane::is_project_id;
 use crate::{catalogue, time};
 use ironpage_agent_wire::METADATA;
 use ironpage_endpoint::api::{Branch, Kind, Tenant};
@@ -90,6 +89,11 @@ pub fn tenant(cluster: &Cluster, name: &str, request: RecoverTenant) -> Result<O
         lagging.map(|it| format!("branch '{}' lacks the commits from {} to {}", it.branch, it.lsn, it.known_lsn)).collect();
     answer.losses.extend(lagging);
     Ok(Some(answer))
+}
+
+pub(crate) fn is_project_id(name: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    name.strip_prefix("pr-").is_some_and(|rest| rest.len() == 10 && rest.bytes().all(is_plain))
 }
 
 /// Only the old cluster's directory named the source and the slot, so the new cluster cannot drop it.

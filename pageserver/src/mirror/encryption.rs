@@ -57,6 +57,10 @@ impl Mirror {
                 .adopt(vec![scrub::Finding { file: Name::prefix_of(self.tenant), is_damage: true, message, tables: Vec::new() }])
                 .await;
             self.is_key_loss_noted.set(true);
+        } else if self.key_loss(branches).is_none() {
+            // Otherwise later damage would be blamed on it.
+            self.bucket().forget_unknown_key(self.tenant);
+            self.is_key_loss_noted.set(false);
         }
     }
 

@@ -139,6 +139,13 @@ impl Bucket {
         tenant.keys.borrow().key(id).is_none().then_some(why)
     }
 
+    /// For an owner that has replaced all objects with that key. The next such object brings it back.
+    pub fn forget_unknown_key(&self, tenant: TenantId) {
+        if let Some(tenant) = self.encryption().known(tenant) {
+            tenant.unknown_key.take();
+        }
+    }
+
     /// Any other failure to get a key becomes a refusal, so that nobody takes it for a bad sector under an object.
     fn key_error(&self, tenant: &Tenant, failure: Failure) -> Error {
         let failure = match failure {

@@ -1,6 +1,7 @@
 //! Tells the user how to start the control plane after a restore, which brings back only its data.
 
 use crate::cluster::{CA_DIR, Cluster};
+use crate::recover::is_project_id;
 use ironpage_agent_wire::{METADATA, secret_keys};
 use ironpage_endpoint::progress;
 use ironpage_storage_api::bucket::Recovery;
@@ -31,9 +32,4 @@ pub fn tell_next_step(cluster: &Cluster, recovery: &Recovery) {
          work, but stored passwords cannot be shown, and single sign-on fails",
         ca_dir.join(secret_keys::DIR).display()
     ));
-}
-
-pub fn is_project_id(name: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    name.strip_prefix("pr-").is_some_and(|rest| rest.len() == 10 && rest.bytes().all(is_plain))
 }

@@ -4,7 +4,7 @@
 //! may happen (`source`), goes back to `--at` (`rewind`), and says what came back (`report`). A [`Plan`] in `cluster.json` lets
 //! it continue after a kill, and keeps `up` from serving a half-restored cluster.
 
-pub(crate) mod control_plane;
+mod control_plane;
 mod installed;
 mod main_endpoint;
 pub mod report;
@@ -67,6 +67,12 @@ pub fn restore(dir: &Path, request: &Request, show: impl FnOnce(&Report) -> Resu
     let started = start_main(&cluster, &programs, &signals).map(|connstr| report.connstr = connstr);
     show(&report)?;
     control_plane::tell_next_step(&cluster, &report.recovery);
+    if let Some(file) = request.store.encryption_key.as_ref().filter(|_| request.to.is_some()) {
+        progress::line(&format!(
+            "note: this cluster keeps using {}. If the original needs that file too, do not rotate or retire keys here",
+            file.display()
+        ));
+    }
     if !request.no_restart {
         process_monitor::spawn(&cluster, &programs)?;
     }

@@ -249,8 +249,17 @@ fn a_lost_keyring_is_reported_until_the_objects_that_need_it_are_replaced() {
     assert_says(&cluster.must(&["scrub", "--status"]), "a lost keyring");
     let drill = Cluster::prepare("keyring-lost-drill");
     let copy = Outside::of(&drill);
-    exits(0, starting(&drill, &["restore", "--to", &copy.0], &safe.options(&store, "saved")));
+    let said = exits(0, starting(&drill, &["restore", "--to", &copy.0], &safe.options(&store, "saved"))).concat();
+    assert_says(&said, "do not rotate or retire keys here");
     assert_eq!(drill.sql(ROWS), expected);
+
+    let layer = largest(&store, ".layer");
+    let mut bytes = store.get(&layer).unwrap();
+    bytes[100_000] ^= 1;
+    store.put(&layer, bytes);
+    let said = cluster.must(&["scrub"]);
+    let repair = said.lines().find(|line| line.contains(".layer")).expect(&said);
+    assert!(!repair.contains("keyring"), "{said}");
 
     fs::remove_file(safe.file("key")).unwrap();
     assert_says(&exits(1, cluster.command(&["doctor"])).concat(), "no pageserver starts without its key file");
@@ -308,6 +317,19 @@ fn a_deleted_tenant_cannot_be_read_from_old_copies_once_its_wrapping_key_is_reti
     restore(&cluster, &safe.options(&store, "key"), &[]);
     assert_eq!(cluster.sql(ROWS), expected);
     wait_until("the old objects are deleted again", MINUTE, || objects_below(&store, &prefix).len() == 1);
+}
+
+#[test]
+fn a_failed_rotation_can_be_repeated() {
+    let cluster = Cluster::prepare("rotation-fails");
+    let safe = Safe::with_key(&cluster);
+    let rotate =
+        || cluster.command(&["encryption", "rotate", "--key-file", &safe.file("key"), "--save-to", &safe.file("second")]);
+    fs::create_dir(safe.file("key.new")).unwrap();
+    exits(1, rotate());
+    fs::remove_dir(safe.file("key.new")).unwrap();
+    exits(0, rotate());
+    assert_eq!(fs::read(safe.file("key")).unwrap(), fs::read(safe.file("second")).unwrap());
 }
 
 #[test]
