@@ -58,10 +58,14 @@ require() {
     [ "$holds" = t ] || fail "${@:3}"
 }
 
+# A replica has the state of a move too, but would refuse a write in the middle of a command.
+refuse_replica() { require "$1" 'SELECT NOT pg_is_in_recovery()' "the $1 is a replica: use the address of the server that takes writes"; }
+
 # Keeps a second command off this source until the script ends.
 lock_source() {
     local holder
     on_source '' || fail 'check SOURCE, or try again when the source is back. If it is gone for good, drop-subscription frees the target'
+    refuse_replica source
     coproc LOCKER { exec psql -d "$SOURCE" -XAtqw -v ON_ERROR_STOP=1; }
     exec 4<&"${LOCKER[0]}" 5>&"${LOCKER[1]}"
     echo "SET idle_session_timeout = 0; SELECT CASE WHEN pg_try_advisory_lock($LOCK) THEN 'none' ELSE
@@ -80,6 +84,7 @@ refuse_other_move() {
 # Sets $slot, and fails unless both sides belong to one move.
 find_move() {
     local of_source
+    refuse_replica target
     slot=$(move_of_target)
     [ -n "$slot" ] || fail 'the target is part of no move: copy has not run there, or the move has ended'
     of_source=$(move_of_source)
@@ -100,9 +105,9 @@ fingerprint() {
 # ---- checks before the copy ----
 
 check_servers() {
+    refuse_replica target
     require source "SELECT current_setting('server_version_num')::int >= 150000" 'the source needs Postgres 15 or later'
     require target "SELECT current_setting('server_version_num')::int >= 150000" 'the target needs Postgres 15 or later'
-    require source 'SELECT NOT pg_is_in_recovery()' 'the source is a replica: use the address of the server that takes writes'
     require source "SELECT current_setting('wal_level') = 'logical'" 'the source needs wal_level = logical, and then a restart'
     require source "SELECT count(*) + 2 <= current_setting('max_replication_slots')::int FROM pg_replication_slots" \
         'the source needs two free replication slots: drop one, or raise max_replication_slots'
@@ -136,6 +141,7 @@ SELECT name || problem FROM :relations r JOIN pg_class c ON c.oid = id
             THEN ' has a parent that is not copied' END,
         CASE WHEN id IN (SELECT partrelid FROM pg_partitioned_table JOIN pg_opclass o ON o.oid = ANY (partclass) WHERE partstrat = 'h' AND opcname = 'enum_ops')
             THEN ' is partitioned by the hash of an enum' END,
+        CASE WHEN name ~ '\n' THEN ' has a line break in its name' END,
         CASE WHEN NOT pg_has_role(relowner, 'USAGE') THEN ' is not yours' END]) problem
     WHERE problem IS NOT NULL ORDER BY 1;
 SELECT pg_describe_object(tableoid, oid, 0) || ' is not validated' FROM pg_constraint
@@ -252,23 +258,34 @@ check_target_follows() {
     require source "SELECT count(*) = 1 FROM :slots s WHERE slot_name = :'slot' AND wal_status IS DISTINCT FROM 'lost'" \
         "this source has no usable slot $slot: check that SOURCE is no copy or branch of the real one" \
         'If the real one has lost its slot, run give-up, and copy into a new database. Never create the slot again: the target would miss changes.'
+    require source "SELECT 'ironpage_move' IN (SELECT pubname FROM pg_publication)" \
+        'the source has lost the publication ironpage_move: run give-up, and copy into a new database'
 }
+
+# Writes to the source's WAL, and prints the place.
+mark_source() { on_source "SELECT pg_logical_emit_message(true, 'ironpage_move', '')"; }
+is_confirmed() { on_source "SELECT confirmed_flush_lsn >= '$1' FROM :slots s WHERE slot_name = :'slot'"; }
 
 PROGRESS="SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*) FROM pg_subscription_rel JOIN :ours o ON o.oid = srsubid"
 
 await_copy() {
     local errors="SELECT coalesce(sum(sync_error_count + apply_error_count), 0) FROM pg_stat_subscription_stats JOIN :ours o ON o.oid = subid"
     local hint="The target's log says why."
-    local before now progress shown='' waiting connected=$SECONDS
+    local before now progress shown='' waiting end='' connected=$SECONDS
     before=$(on_target "$errors")
     while true; do
         progress=$(on_target "$PROGRESS")
         [ "$progress" = "$shown" ] || say "Copied ${progress/|/ of } tables."
         shown=$progress
-        [ "${progress%|*}" != "${progress#*|}" ] || break
+        if [ "${progress%|*}" = "${progress#*|}" ]; then
+            # A target that has all tables may still fail at a later change.
+            [ -n "$end" ] || end=$(mark_source)
+            [ "$(is_confirmed "$end")" != t ] || break
+        fi
         now=$(on_target "$errors")
         if [ "$now" -ge $((before + 3)) ]; then
             waiting=$(on_target "SELECT srrelid::regclass FROM pg_subscription_rel JOIN :ours o ON o.oid = srsubid WHERE srsubstate <> 'r' ORDER BY srsubstate = 'i', 1 LIMIT 10")
+            [ -n "$waiting" ] || fail 'the target has failed three times to apply a change' "$hint"
             fail 'the target has failed three times. These are among the tables that it lacks:' "$waiting" "$hint"
         fi
         if [ "$(on_source "SELECT active FROM :slots s WHERE slot_name = :'slot'")" = t ]; then connected=$SECONDS; fi
@@ -340,8 +357,8 @@ check_target_is_complete() {
 
 catch_up() {
     local end limit=$((SECONDS + 20))
-    end=$(on_source "SELECT pg_logical_emit_message(true, 'ironpage_move', '')")
-    until [ "$(on_source "SELECT confirmed_flush_lsn >= '$end' FROM :slots s WHERE slot_name = :'slot'")" = t ]; do
+    end=$(mark_source)
+    until [ "$(is_confirmed "$end")" = t ]; do
         [ $SECONDS -lt $limit ] || fail 'the target is behind: see its log, and try again'
         sleep 0.1
     done
@@ -457,6 +474,12 @@ give_up() {
     [ -z "$of_target" ] || [ "$of_target" = "$slot" ] || refuse_other_move
     [[ $slot == ironpage_move_* ]] || fail 'the source is part of no move, so there is nothing to give up: check SOURCE and TARGET'
     if [ -n "$of_target" ]; then
+        refuse_replica target
+        # A branch of the target has a disabled copy of its subscription.
+        if [ "$(on_target 'SELECT subenabled OR switched FROM :ours o')" = f ]; then
+            require source "SELECT count(*) = 0 FROM :slots s WHERE slot_name = :'slot' AND active" \
+                'another target follows the source: check that TARGET is no copy or branch of the real one'
+        fi
         has_slot=$(on_source "SELECT :'slot' IN (SELECT slot_name FROM :slots s)")
         [ "$has_slot" = t ] || say 'warning: this source lacks the slot, so the target keeps its subscription.' \
             'Unless SOURCE is a copy or branch of the real one, run drop-subscription.'

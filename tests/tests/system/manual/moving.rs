@@ -2,6 +2,7 @@
 
 use super::{read, repository};
 use crate::logical::{LOGICAL, readable_by, subscriber};
+use ironpage_tests::platform::text;
 use ironpage_tests::stock::Stock;
 use ironpage_tests::{Outcome, Platform, postgres, wait_until};
 use serde_json::json;
@@ -338,6 +339,47 @@ fn the_copy_refuses_what_would_break_the_source_or_change_values() {
     );
     sql("drop table log; create role app; alter role app in database old set search_path = app");
     moving.refuses(Step::Copy, "source: search_path of role app = app");
+}
+
+#[test]
+fn a_repeated_copy_fails_if_the_target_no_longer_follows() {
+    let (stock, [old, new]) = stock_server("move-broken", "");
+    let moving = Move { platform: Platform::shared(), source: &old, target: &new };
+    stock.sql_in("old", r#"create table U&"t\000a"(id int primary key)"#);
+    moving.refuses(Step::Copy, "has a line break in its name");
+    stock.sql_in("old", r#"alter table U&"t\000a" rename to t"#);
+    moving.run(Step::Copy, "", FOLLOWS);
+    for database in ["new", "old"] {
+        stock.sql_in(database, "insert into t values (1)");
+    }
+    moving.refuses(Step::Copy, "failed three times to apply a change");
+    stock.sql_in("new", "delete from t");
+    moving.run(Step::Copy, "", FOLLOWS);
+    stock.sql_in("old", "drop publication ironpage_move");
+    moving.refuses(Step::Copy, "has lost the publication");
+}
+
+#[test]
+fn a_replica_or_a_branch_of_the_target_is_refused_before_any_change() {
+    let platform = Platform::shared();
+    let (stock, [old, _]) = stock_server("move-wrong-target", "");
+    stock.sql_in("old", "create table t(id int primary key)");
+    let project = platform.project("move with a wrong target");
+    let moving = Move { platform, source: &old, target: &project.uri };
+    moving.run(Step::Copy, ACCEPT, FOLLOWS);
+    let replica = platform.must("POST", &format!("{}/endpoints", project.branch_path), &json!({ "kind": "replica" }));
+    for step in [Step::Copy, Step::Switch, Step::GiveUp] {
+        Move { target: text(&replica["connection"]["uri"]), ..moving }.refuses(step, "the target is a replica");
+    }
+    let child = platform.branch(&project, &json!({ "name": "child" }));
+    wait_until("the child's subscription is disabled", MINUTE, || {
+        platform.sql(&child.uri, "select subenabled from pg_subscription") == "f"
+    });
+    Move { target: &child.uri, ..moving }.refuses(Step::GiveUp, "another target follows the source");
+    stock.sql_in("old", "insert into t values (1)");
+    moving.run(Step::Switch, "", SWITCHED);
+    assert_eq!(platform.sql(&project.uri, "table t"), "1");
+    moving.run(Step::GiveUp, "", GIVEN_UP);
 }
 
 #[test]
