@@ -52,7 +52,7 @@ impl Registers {
         let (mut held, mut bytes) = (self.read(tenant).await?, Vec::new());
         match operation {
             Operation::Fetch if held.is_some_and(|held| held.metadata != Version::default()) => {
-                bytes = fs::read(self.metadata_path(tenant)).await?;
+                bytes = self.read_metadata(tenant).await?;
             }
             Operation::List if fs::exists(&self.dir).await? => {
                 let names = fs::read_dir(&self.dir).await?;
@@ -87,6 +87,17 @@ impl Registers {
             warn!("{} is damaged; the pageserver replaces it once all other members answer", path.display());
         }
         Ok(register)
+    }
+
+    /// A copy that is missing or unreadable is sent as an empty one, so the pageserver finds it damaged, and replaces it.
+    async fn read_metadata(&self, tenant: TenantId) -> Result<Vec<u8>> {
+        match fs::read(self.metadata_path(tenant)).await.map_err(Error::from) {
+            Err(error) if error.is_damage() => {
+                warn!("{error}; the pageserver's scrub replaces the file");
+                Ok(Vec::new())
+            }
+            read => read,
+        }
     }
 
     async fn write(&self, tenant: TenantId, register: Register, metadata: Option<&[u8]>) -> Result<()> {

@@ -164,7 +164,7 @@ pub fn warn_before_stop(cluster: &Cluster) {
         progress::line(&format!("warning: {why}. Put the saved copy back before the next start"));
     }
     if let Some(why) = keys_only_in_memory(cluster) {
-        progress::line(&format!("warning: {why}. After this stop, its objects are unreadable until its wrapping key is back"));
+        progress::line(&format!("warning: {why}. After this stop, the objects are unreadable until the wrapping key is back"));
     }
 }
 
@@ -177,8 +177,9 @@ fn unusable_key_file(cluster: &Cluster) -> Result<Option<String>> {
 
 fn keys_only_in_memory(cluster: &Cluster) -> Option<String> {
     let bucket = Api::with_patience(cluster.pageserver_http(), ANSWER_TIMEOUT).bucket().ok()??;
-    let tenant = bucket.tenants.into_iter().find(|tenant| tenant.encryption.as_ref().is_some_and(|it| it.is_only_in_memory))?;
-    Some(format!("only the pageserver's memory has the data keys of tenant '{}'", tenant.name))
+    let tenants = bucket.tenants.into_iter().filter(|tenant| tenant.encryption.as_ref().is_some_and(|it| it.is_only_in_memory));
+    let names = Vec::from_iter(tenants.map(|tenant| tenant.name));
+    (!names.is_empty()).then(|| format!("only the pageserver's memory has the data keys of {}", some_tenants(&names)))
 }
 
 /// The file that the settings name, unless `given` names another.
@@ -275,19 +276,20 @@ fn waiting_for(cluster: &Cluster, bucket: &BucketStatus, label: Option<&str>) ->
             Some(Some(Encryption { wrapping_key: None, .. } | Encryption { unencrypted_bytes: None, .. })) => {
                 "no keyring is open yet for"
             }
-            Some(Some(it)) if label.is_some() && it.wrapping_key.as_deref() != label => "an old key still wraps the keyring of",
+            Some(Some(it)) if label.is_some() && it.wrapping_key.as_deref() != label => "another key wraps the keyring of",
             Some(Some(it)) if !it.is_confirmed => "the bucket's grace period has not passed for the keyring of",
             Some(Some(_)) => continue,
         };
         groups.entry(state).or_default().push(tenant.name);
     }
     bucket.unrecovered.iter().for_each(|it| groups.entry("the recovery has not ended for").or_default().push(it.name.clone()));
-    let sentence = |(state, names): (&str, Vec<String>)| {
-        let named = Vec::from_iter(names.iter().take(NAMED_MAX).map(|name| format!("'{name}'"))).join(", ");
-        let more = Some(names.len().saturating_sub(NAMED_MAX)).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
-        format!("{state} tenant{} {named}{}", if names.len() > 1 { "s" } else { "" }, more.unwrap_or_default())
-    };
-    Ok(groups.into_iter().map(sentence).collect())
+    Ok(groups.into_iter().map(|(state, names)| format!("{state} {}", some_tenants(&names))).collect())
+}
+
+fn some_tenants(names: &[String]) -> String {
+    let named = Vec::from_iter(names.iter().take(NAMED_MAX).map(|name| format!("'{name}'"))).join(", ");
+    let more = Some(names.len().saturating_sub(NAMED_MAX)).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
+    format!("tenant{} {named}{}", if names.len() > 1 { "s" } else { "" }, more.unwrap_or_default())
 }
 
 fn save(keys: &KeyFile, original: &Path, saving: &Saving<'_>) -> Result<()> {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 const ASK_EVERY: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// From the pageserver's sentence about a data key that it finds in no keyring (crates/bucket/src/encryption/loading.rs).
-const NO_KEYRING: &str = "no intact keyring";
+pub(crate) const NO_KEYRING: &str = "no intact keyring";
 
 /// Returns a check to call during the wait. It fails once the pageserver cannot decrypt the tenant's evicted layers.
 pub(crate) fn watch(cluster: &Cluster, tenant: &str) -> impl FnMut() -> Result<()> {

@@ -3,7 +3,8 @@
 use super::fork::Fork;
 use crate::timeline::TimelineError;
 use ironpage_bucket::generation::Refusal;
-use ironpage_layout::bucket::{InventoryError, Owner};
+use ironpage_bucket::{Error, Failure};
+use ironpage_layout::bucket::{InventoryError, Owner, Version};
 use ironpage_map::PlacementNumber;
 use std::path::PathBuf;
 
@@ -16,7 +17,7 @@ pub(super) const BUCKET_HAS: &str = "the bucket has";
 #[non_exhaustive]
 pub enum MirrorError {
     #[error(transparent)]
-    Bucket(#[from] ironpage_bucket::Error),
+    Bucket(#[from] Error),
     #[error(transparent)]
     Io(#[from] ironpage_io::IoError),
     #[error(transparent)]
@@ -27,6 +28,11 @@ pub enum MirrorError {
     NoQuorum { why: String },
     #[error("no majority of the safekeepers says which tenants exist, and new ones cannot know: {why}")]
     Unlisted { why: String },
+    #[error(
+        "the safekeepers that answer have no intact copy of its newest metadata, which is {file} in their directories. Start \
+         those that are down, or put that file back from a copy"
+    )]
+    DamagedCopies { file: String, version: Version },
     #[error("its generation record cannot move to the listed safekeepers yet: {why}")]
     NotMoved { why: String },
     #[error(
@@ -86,6 +92,10 @@ impl MirrorError {
             (Refusal::Exceeded, Some(number)) => MirrorError::Reassigned(number),
             (refusal, _) => refusal.into(),
         }
+    }
+
+    pub(super) fn lacks_key(&self) -> bool {
+        matches!(self, MirrorError::Bucket(Error { failure: Failure::NoKey(_), .. }))
     }
 
     /// Whether this mirror must never write for the tenant again.

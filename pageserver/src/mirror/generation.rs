@@ -112,6 +112,12 @@ impl Mirror {
         Ok(())
     }
 
+    /// Makes every safekeeper write its copy anew, which only a new version does. It leaves `copied` to [`Self::copy_metadata`].
+    pub async fn renew_copies(&self, branches: &Branches) -> Result<(), MirrorError> {
+        let (ownership, _permit) = (self.ownership()?, self.turn_to_ask().await);
+        Ok(ownership.store(&self.registers, self.next_value(branches, &ownership).await?.0).await?)
+    }
+
     /// The present metadata under a new version. The caller must send it without an await in between, so versions go out in order.
     async fn next_value(
         &self,

@@ -51,7 +51,8 @@ impl Problems {
         let is_logged = all.values().any(|other| other.is_lasting && other.text == text);
         let problem = all.entry(task).or_insert(Problem { text: String::new(), since: begun, is_lasting: false });
         let is_final = error.is_final() || matches!(error, MirrorError::Taken { .. });
-        if is_final || !problem.is_lasting && problem.since + LASTING <= now() {
+        // A key does not come back by itself, and a check right after a start must not miss its absence.
+        if is_final || !problem.is_lasting && (error.lacks_key() || problem.since + LASTING <= now()) {
             problem.is_lasting = true;
             if !is_logged {
                 warn!("{text}");

@@ -85,13 +85,22 @@ impl Registers {
 
     /// Confirms a claim, and returns the newest metadata, if there is any.
     pub async fn fetch(&self, ownership: &GenerationOwnership) -> Result<Option<Inventory>, MirrorError> {
-        let (version, copy) = ownership.fetch(self, |bytes| self.decode(bytes)).await?;
-        match copy {
-            None if version != Version::default() => Err(MirrorError::NoQuorum {
-                why: "the newest copy of the metadata is damaged; stop the safekeeper that has it".into(),
-            }),
-            copy => Ok(copy.map(|copy| Inventory { version, ..copy })),
+        match ownership.fetch(self, |bytes| self.decode(bytes)).await? {
+            (version, None) if version != Version::default() => Err(MirrorError::DamagedCopies { file: self.file(), version }),
+            (version, copy) => Ok(copy.map(|copy| Inventory { version, ..copy })),
         }
+    }
+
+    /// The safekeepers that answer with a damaged copy of the metadata.
+    pub async fn damaged_copies(&self) -> Vec<NodeId> {
+        let round = self.ask(Question::of(Operation::Fetch), |_| false).await;
+        let has_copy = |node| matches!(round.answers.get(node), Some(Answer::Holds(held)) if held.metadata != Version::default());
+        round.bodies.iter().filter(|(node, body)| has_copy(*node) && self.decode(body).is_none()).map(|(node, _)| *node).collect()
+    }
+
+    /// Where a safekeeper's directory has its copy of the metadata.
+    pub fn file(&self) -> String {
+        format!("registers/{}.metadata", self.tenant)
     }
 
     /// The metadata that a claim has found, from the first safekeeper that sends it. `None` if a majority answers and none can read it.

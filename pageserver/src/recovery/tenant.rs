@@ -87,7 +87,12 @@ impl Attempt<'_> {
             Err(MirrorError::NoQuorum { .. }) if self.is_purged(tenant).await? => return Ok(Ok(Recovered::default())),
             ownership => ownership?,
         };
-        let (generation, copy) = (ownership.claim().generation, registers.fetch(&ownership).await?);
+        let (copy, unread) = match registers.fetch(&ownership).await {
+            // The bucket usually has metadata that is at least as new.
+            Err(error @ MirrorError::DamagedCopies { version, .. }) => (registers.peek().await?.1, Some((version, error))),
+            copy => (copy?, None),
+        };
+        let generation = ownership.claim().generation;
         if let Some(Record::Tenant(record)) = copy.as_ref().and_then(|copy| copy.records.first()) {
             known_name.clone_from(&record.name);
         }
@@ -105,7 +110,10 @@ impl Attempt<'_> {
                     match source.metadata.records.first() {
                         Some(Record::Tenant(record)) => {
                             self.bucket.bucket.open_keys(tenant).await?;
-                            (record.name.clone(), self.best_build(&source, record, loss).await?)
+                            let mut built = self.best_build(&source, record, loss).await?;
+                            let newer = unread.filter(|(version, _)| *version > source.metadata.version);
+                            built.losses.extend(newer.map(|(_, error)| with_older_metadata(&error, loss)));
+                            (record.name.clone(), built)
                         }
                         _ => (tenant.to_string(), Built::default()),
                     }
@@ -232,6 +240,14 @@ impl Attempt<'_> {
         let heard = self.heartbeats.get(&used.epoch)?.inventories.iter().find(|it| it.tenant == contents.tenant)?;
         let version = Version { epoch: used.epoch, generation: heard.generation, sequence: heard.sequence };
         Some(Item::Inventory(version)).filter(|item| version > used && !contents.lengths.contains_key(item))
+    }
+}
+
+fn with_older_metadata(cause: &MirrorError, loss: Loss) -> String {
+    let what = "branches that were created, restored or first started after its last upload may be lost, with their commits";
+    match loss {
+        Loss::Refused => format!("{what}, because {cause}"),
+        Loss::Accepted => what.into(),
     }
 }
 

@@ -67,7 +67,9 @@ async fn check(branches: &Branches, timeline: &Rc<Timeline>, layer: &LayerRecord
         Some((Ok(Condition::Damaged { .. }), config)) if config.place == Place::Elsewhere || config.bucket.encrypts() => {
             format!("So is its object {key}. {WITHOUT_COPY}")
         }
-        Some((Ok(Condition::Damaged { .. }), _)) => format!("A bucket on the same disk only has a link to it. {WITHOUT_COPY}"),
+        Some((Ok(Condition::Damaged { .. }), _)) => {
+            format!("So is its object {key}, which on the same disk is usually a link to it. {WITHOUT_COPY}")
+        }
         Some((Ok(Condition::Missing), _)) => format!("The bucket has no copy. {WITHOUT_COPY}"),
         Some((Err(error), _)) => format!("The repair waits for the bucket: {error}"),
         None => format!("The cluster has no bucket with a copy. {WITHOUT_COPY}"),

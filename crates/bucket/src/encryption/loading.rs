@@ -28,7 +28,7 @@ impl Bucket {
             let folder = format!("{}/{}", self.url().trim_end_matches('/'), keyrings_of(tenant.id));
             let advice = match tenant.still_wrapped.borrow().as_ref() {
                 Some(why) => format!("an earlier keyring may have it, but {why}. Then restart the pageserver"),
-                None => "put that folder back from a copy".into(),
+                None => "put that folder back from a copy, and keep any files that it has now".into(),
             };
             let why = format!("no intact keyring in {folder} has data key {:016x}: {advice}", id.0);
             if !tenant.is_owned.get() {

@@ -1,6 +1,7 @@
 //! What `cluster.json` says about a restore that has not finished.
 
 use crate::error::Error;
+use crate::time;
 use serde::{Deserialize, Serialize};
 
 /// A restore that has not finished.
@@ -16,8 +17,9 @@ pub struct Plan {
 
 impl Plan {
     pub fn refusal(&self) -> Error {
+        let at = self.at_us.map(|at_us| format!(", with --at {}", time::utc(at_us))).unwrap_or_default();
         Error::Refused(format!(
-            "the restore from {} has not finished: run the same `ironpage restore` command again",
+            "the restore from {} has not finished: run the same `ironpage restore` command again{at}",
             self.source
         ))
     }

@@ -23,7 +23,7 @@ use crate::safekeeper::losses;
 use crate::safekeeper::moves::{self, Progress};
 use crate::safekeeper::shortfall::Shortfall;
 use crate::safekeeper::survey::Survey;
-use crate::{catalogue, connstr, daemon_kind, managed, time};
+use crate::{catalogue, connstr, daemon_kind, lost_keyring, managed, time};
 use bucket::BucketStatus;
 use ironpage_agent::machine::endpoint::Endpoint;
 use ironpage_endpoint::api::{Api, Branch, Kind};
@@ -135,7 +135,9 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
     for branch in &known {
         let timeline = pageserver.as_ref().and_then(|reply| find(reply, branch.id));
         if let Some(timeline) = timeline.filter(|timeline| !timeline.stopped.is_empty()) {
-            problems.push(problems::of_branch(&branch.tenant, &branch.name, &timeline.stopped));
+            // The frame has only the beginning of a long reason.
+            let why = branch.stopped.as_ref().unwrap_or(&timeline.stopped);
+            problems.push(problems::of_branch(&branch.tenant, &branch.name, why));
             let followed = followers.iter_mut().find(|follower| follower.tenant == branch.tenant && branch.kind == Kind::Follow);
             if let Some(follower) = followed {
                 follower.note(&stopped_ingest(cluster, branch, timeline), time::now());
@@ -171,6 +173,8 @@ pub fn collect(cluster: &Cluster, client: &dyn ControlClient) -> Result<Status> 
     let losses = api.as_ref().and(shortfall.as_ref()).and_then(|shortfall| losses::ask(cluster, &shortfall.lost).ok());
     let bucket = api.and_then(|api| api.bucket().ok()?).map(|status| BucketStatus::new(cluster, status, &known));
     problems.extend(problems::of_bucket(cluster, bucket.as_ref().map(|bucket| &bucket.status)));
+    // Objects without their keyring only seem damaged, so the advice of other problems could do harm.
+    problems.sort_by_key(|problem| !problem.what.contains(lost_keyring::NO_KEYRING));
     // This comes last, because the text goes on with the losses.
     problems.extend(shortfall.map(|shortfall| problems::of_shortfall(cluster, &shortfall)));
     // Any other problem explains these better.

@@ -4,6 +4,7 @@
 //! safekeepers could never trim again.
 
 mod bundles;
+mod copies;
 mod listed;
 mod tracked;
 mod wal;
@@ -34,6 +35,8 @@ enum Subject {
     Item(Item),
     Bundle(Bundle),
     Keyrings,
+    /// The safekeepers' copies of the metadata.
+    Copies,
 }
 
 impl Mirrors {
@@ -141,6 +144,7 @@ impl Mirror {
         let mut all = Vec::from_iter(items.map(|(item, length)| (item.key(self.tenant), Subject::Item(item), length)));
         all.extend(self.bundles.newest().into_iter().filter_map(bundle));
         all.extend(self.bucket().encrypts().then(|| (keyrings_of(self.tenant), Subject::Keyrings, 0)));
+        all.push((Name::prefix_of(self.tenant) + "registers", Subject::Copies, 0));
         all.sort_by(|one, other| one.0.cmp(&other.0));
         all
     }
@@ -154,6 +158,7 @@ impl Mirror {
             Subject::Item(item) => Box::pin(self.scrub_manifest(item, length)).await?,
             Subject::Bundle(bundle) => Box::pin(self.scrub_bundle(branches, bundle)).await?,
             Subject::Keyrings => Box::pin(self.scrub_keyrings()).await?,
+            Subject::Copies => Box::pin(self.scrub_copies(branches)).await?,
         };
         // The tenant's next owner may have deleted the object.
         if matches!(outcome, Outcome::Damaged { .. }) && matches!(self.confirm_generation().await, Err(MirrorError::Superseded)) {

@@ -444,6 +444,7 @@ fn a_pageserver_names_lost_keyrings_and_keeps_the_objects_until_they_are_back() 
     let error = said.lines().last().unwrap();
     [&prefix, "put that folder back from a copy", "its endpoints wait"].iter().for_each(|text| assert_says(error, text));
     wait_for_problem(&cluster, "no intact keyring");
+    assert_says(cluster.json(&["status"])["problems"][0]["what"].as_str().unwrap(), "no intact keyring");
     keyrings.into_iter().for_each(|(key, bytes)| store.put(&key, bytes));
     cluster.start();
     wait_until("the scrub finds all objects intact", 2 * MINUTE, || cluster.ironpage(&["scrub"]).status.success());
@@ -544,6 +545,25 @@ fn a_lost_or_replaced_key_file_is_reported_and_changes_no_keyring() {
     fs::remove_dir_all(cluster.dir.join("pageserver-1")).unwrap();
     cluster.start();
     assert_eq!(cluster.sql(ROWS), expected);
+}
+
+#[test]
+fn a_check_right_after_a_start_fails_if_the_key_file_lacks_the_key_in_use() {
+    let (store, cluster) = (Server::start(), Cluster::prepare("old-key-file"));
+    let safe = Safe::with_key(&cluster);
+    up(&cluster, &safe.options(&store, "key"));
+    cluster.must(&["tenant", "create", "other"]);
+    cluster.must(&["encryption", "rotate", "--save-to", &safe.file("rotated")]);
+    wait_settled(&cluster);
+    fs::copy(safe.file("saved"), safe.file("key")).unwrap();
+    wait_until("the stop would warn of both tenants", MINUTE, || {
+        let tenants = &cluster.json(&["status"])["bucket"]["tenants"];
+        items(tenants).iter().all(|tenant| tenant["encryption"]["is_only_in_memory"] == true)
+    });
+    let said = exits(0, cluster.command(&["down"])).concat();
+    ["the data keys of tenants '", "'main'", "'other'"].iter().for_each(|it| assert_says(&said, it));
+    cluster.start();
+    assert_says(&exits(1, cluster.command(&["status", "--check"])).concat(), "lacks the line KEY=");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! `ironpage scrub` finds damage that no client has read, and repairs it from other copies.
 
+mod copies;
 mod foreign;
 mod lasting;
 mod pageservers;

@@ -1,0 +1,42 @@
+//! Scrubs the safekeepers' copies of a tenant's metadata. Otherwise only a start or a recovery of the pageserver reads them.
+
+use crate::branches::Branches;
+use crate::mirror::MirrorError;
+use crate::mirror::tenant::Mirror;
+use crate::scrub::damaged;
+use ironpage_daemon::scrub::Outcome;
+use ironpage_io::time::{now, sleep};
+use ironpage_layout::NodeId;
+use std::time::Duration;
+
+/// A write of the metadata returns once a quorum has it. The other safekeepers get this long.
+const WRITE_WAIT: Duration = Duration::from_secs(5);
+const ASK_EVERY: Duration = Duration::from_millis(250);
+
+impl Mirror {
+    /// A safekeeper that does not answer is left out, because `ironpage scrub` reports it for its WAL.
+    pub(super) async fn scrub_copies(&self, branches: &Branches) -> Result<Outcome, MirrorError> {
+        let found = self.registers.damaged_copies().await;
+        if found.is_empty() {
+            return Ok(Outcome::Intact);
+        }
+        let failure = self.renew_copies(branches).await.err().map(|error| format!(": {error}"));
+        let (until, mut left) = (now() + WRITE_WAIT, self.registers.damaged_copies().await);
+        while !left.is_empty() && failure.is_none() && now() < until {
+            sleep(ASK_EVERY).await;
+            left = self.registers.damaged_copies().await;
+        }
+        let files = |nodes: &[NodeId]| {
+            let names = Vec::from_iter(nodes.iter().map(|node| format!("safekeeper-{node}"))).join(" and ");
+            format!("{}: the copy of its metadata in {} of {names}", self.problems.subject, self.registers.file())
+        };
+        Ok(match left.is_empty() {
+            true => Outcome::Repaired(format!("{} was damaged or missing, and is written again", files(&found))),
+            false => damaged(format!(
+                "{} is damaged, and cannot be written again{}. The safekeeper's log says why",
+                files(&left),
+                failure.unwrap_or_default()
+            )),
+        })
+    }
+}
