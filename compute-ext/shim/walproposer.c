@@ -302,7 +302,8 @@ watch_contact(uint64 heard_ms, uint64 now_us)
 		PGPROC	   *proc = &ProcGlobal->allProcs[i];
 		int			pid = proc->procLatch.owner_pid;	/* 0 if nobody has this PGPROC */
 
-		if (pid != 0 && ironpage_is_session(proc) && proc->databaseId != InvalidOid)
+		/* A commit cannot be cancelled, and would warn its client of a cancel request that nobody has sent. */
+		if (pid != 0 && ironpage_is_session(proc) && proc->databaseId != InvalidOid && proc->syncRepState != SYNC_REP_WAITING)
 			kill(pid, SIGINT);
 	}
 }

@@ -152,3 +152,20 @@ fn asynchronous_commits_survive_a_fast_stop() {
     cluster.must(&["endpoint", "start", "main"]);
     assert_eq!(cluster.sql("select count(*) from t"), "500");
 }
+
+#[test]
+fn a_commit_that_outlasts_the_loss_of_contact_gets_no_warning_of_a_cancel() {
+    let cluster = Cluster::up("commit-silence");
+    cluster.set_and_restart(&[("ironpage.fence_after_ms", "4000")]);
+    let mut session = cluster.session();
+    session.must("create table t(i int); begin; insert into t values (1)");
+    let both = [cluster.nth("safekeeper", 0), cluster.nth("safekeeper", 1)];
+    both.iter().for_each(|safekeeper| cluster.kill(safekeeper));
+    session.send("commit");
+    let log = cluster.process("postgres", "main").log;
+    let has_logged = |text: &str| std::fs::read_to_string(&log).unwrap().contains(text);
+    wait_until("the contact is lost", Duration::from_secs(30), || has_logged("nothing is served until one does"));
+    cluster.start();
+    assert_eq!(session.answer(Duration::from_secs(60)), Outcome::Success(String::new()));
+    assert!(!has_logged("came too late"));
+}

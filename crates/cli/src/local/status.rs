@@ -127,7 +127,8 @@ fn slot_table(branches: &[BranchStatus], width: usize) -> Vec<String> {
             _ => "ok",
         };
         let (label, confirmed) = (branch_label(&branch.tenant, &branch.name), slot.confirmed_lsn.to_string());
-        line([&slot.name, &label, &confirmed, &bytes(slot.wal_bytes), &bytes(slot.limit_bytes), state])
+        let project = branch.project.as_ref().map(|name| format!(" (project '{name}')")).unwrap_or_default();
+        line([&slot.name, &label, &confirmed, &bytes(slot.wal_bytes), &bytes(slot.limit_bytes), state]) + &project
     });
     [String::new(), line(["SLOT", "BRANCH", "CONFIRMED", "WAL KEPT", "LIMIT", "STATE"])].into_iter().chain(rows).collect()
 }
