@@ -116,20 +116,30 @@ pub async fn damage_of(
 
 /// `head` is the end of committed WAL.
 async fn read_here(origin: Rc<Origin>, safekeepers: &[Address], piece: WalPiece, head: Lsn) -> Result<Option<Vec<u8>>, Refusal> {
-    let mut refused = 0;
-    let source =
-        |refused| WalSource::of(origin.clone(), safekeepers, head).with_archive_below(piece.begin).beginning_with(refused);
-    loop {
-        let mut wal = source(refused);
+    let mut refused = Vec::new();
+    let source = |place| WalSource::of(origin.clone(), safekeepers, head).with_archive_below(piece.begin).beginning_with(place);
+    let damage = loop {
+        let place = refused.len();
+        let mut wal = source(place);
         let bytes = match wal.read_range(piece.begin..piece.end).await {
             Err(_) if wal.is_trimmed() => return Ok(None),
             read => read.map_err(Refusal::Unread)?,
         };
-        match check(&origin, piece, &bytes, || source(refused)).await {
-            Err(Refusal::Damaged(_)) if refused + 1 < safekeepers.len() => refused += 1,
+        match check(&origin, piece, &bytes, || source(place)).await {
+            Err(Refusal::Damaged(why)) => {
+                refused.push(bytes);
+                if refused.len() >= safekeepers.len() {
+                    break Refusal::Damaged(why);
+                }
+            }
             checked => return checked.map(|()| Some(bytes)),
         }
-    }
+    };
+    // The copies may be damaged in different places. The checksums show whether their majority is right.
+    let [one, two, three, ..] = &refused[..] else { return Err(damage) };
+    let majority = Vec::from_iter(one.iter().zip(two).zip(three).map(|((a, b), c)| a & b | a & c | b & c));
+    drop(refused);
+    check(&origin, piece, &majority, || source(0)).await.map(|()| Some(majority)).map_err(|_| damage)
 }
 
 async fn check<'a>(origin: &Origin, piece: WalPiece, bytes: &[u8], source: impl Fn() -> WalSource<'a>) -> Result<(), Refusal> {

@@ -210,6 +210,28 @@ fn ingest_stops_without_a_good_copy_and_goes_on_once_there_is_one() {
 }
 
 #[test]
+fn a_segment_is_uploaded_although_each_safekeeper_has_damage_in_another_place() {
+    let store = Server::start();
+    let cluster = up_on(&store, "scrub-majority", Duration::ZERO);
+    switch_wal(&cluster);
+    wait_confirmed(&cluster);
+    store.inject(Fault::Down);
+    let (expected, name) = (load(&cluster, 500), switch_wal(&cluster));
+    cluster.sql("create table later ()");
+    cluster.wait_safekeepers_level(MINUTE);
+    let files = [0, 1, 2]
+        .map(|number| files_in(&cluster.nth("safekeeper", number).data_dir).into_iter().find(|it| it.ends_with(&name)).unwrap());
+    let good = fs::read(&files[0]).unwrap();
+    files.iter().zip([20_000, 40_000, 60_000]).for_each(|(file, offset)| invert(file, offset));
+    store.heal();
+    wait_confirmed(&cluster);
+    let key = store.objects().into_keys().find(|key| key.ends_with(&name)).unwrap();
+    assert!(store.get(&key).unwrap() == good);
+    super::super::lose_and_restore(&cluster, &store);
+    assert_eq!(cluster.sql(ALL_ROWS), expected);
+}
+
+#[test]
 fn an_intact_object_is_not_blamed_for_damage_in_the_next_segment_of_the_safekeepers() {
     let store = Server::start();
     let cluster = up_on(&store, "scrub-neighbour", Duration::ZERO);
