@@ -269,7 +269,7 @@ impl Stream {
             return Err(nothing_is_committed());
         }
         let received = self.shared.lock().log.end();
-        let timeline = lineage.stream_from(*at);
+        let (timeline, source_end) = (lineage.stream_from(*at), source.identify()?.wal_end);
         source.start_replication(timeline, *at)?;
         info(&format!("the source streams WAL from {received} on, on timeline {timeline}"));
         let mut acknowledged = Lsn::INVALID;
@@ -291,15 +291,18 @@ impl Stream {
                 }
                 Said::Keepalive { wal_end, reply } => {
                     asked = reply;
-                    self.note_streaming(*at);
                     self.saw_end(wal_end);
                 }
-                Said::Nothing => self.note_streaming(*at),
+                Said::Nothing => {}
                 Said::Ended { next_timeline: Some(next) } => {
                     info(&format!("the source continues on timeline {next}"));
                     return Ok(());
                 }
                 Said::Ended { next_timeline: None } => return Err(Error::Source("it ended the stream: it shuts down".into())),
+            }
+            // A source that has more to send may still find that it has removed it.
+            if *at >= source_end {
+                self.note_streaming(*at);
             }
             if !is_silent {
                 heard_at = Instant::now();
