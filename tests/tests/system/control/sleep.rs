@@ -36,7 +36,10 @@ fn queries_keep_an_endpoint_awake_and_idle_connections_do_not() {
         assert_eq!(ask(&mut pooled, STARTED), started, "short queries count too");
         std::thread::sleep(Duration::from_millis(300));
     }
+    // The status may take longer than the endpoint would stay awake.
+    direct.must("begin");
     let process = platform.cluster.process("postgres", &project.endpoint);
+    direct.must("commit");
     wait_asleep(platform, &project);
     assert!(!alive(process.pid.unwrap()) && !process.data_dir.join("base").exists());
     assert!(matches!(ask(&mut direct, "select 1"), Outcome::Failed(_)));
