@@ -216,6 +216,7 @@ ironpage_check_ingest(void)
 			(errcode(ERRCODE_SYSTEM_ERROR),
 			 errmsg("nothing can be committed: the pageserver cannot process a WAL record of this branch"),
 			 errdetail("%s", reason),
-			 errhint("Commits continue by themselves once a release of the pageserver runs that can process it. Until then "
-					 "reads work, and \"ironpage branch restore NAME --at LSN\" brings the branch back to that LSN.")));
+			 errhint("Commits continue by themselves once the cause is repaired, and \"ironpage status\" on the server says how. "
+					 "Reads work until then. \"ironpage branch restore NAME --at LSN\" gives up the commits after that LSN, so "
+					 "first save them from this endpoint with pg_dump.")));
 }

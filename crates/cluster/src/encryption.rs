@@ -77,6 +77,18 @@ pub fn create_key(path: &Path, saving: &Saving<'_>) -> Result<String> {
     Ok(keys.label())
 }
 
+/// A pageserver does not follow a key file that lacks its key, because that may be another cluster's. Vault's keys are not in the file.
+pub fn check_before_rotation(cluster: &Cluster, path: &Path) -> Result<()> {
+    match keys_only_in_memory(cluster) {
+        Some(why) if KeyFile::read(path)?.is_local() => Err(Error::Refused(format!(
+            "nothing was changed, because {why}, and it does not follow a file that lacks their wrapping key. Put the saved copy of \
+             {} back. Without one, save the data with pg_dump before the pageserver stops",
+            path.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Puts a new key first in the file. Returns its label.
 pub fn rotate(path: &Path, saving: Option<&Saving<'_>>) -> Result<String> {
     let path = fs::canonicalize(path).at("find", path)?;

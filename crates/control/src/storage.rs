@@ -183,12 +183,20 @@ async fn call<T: Send + 'static>(
 async fn with_users_names<T>(app: &App, project_id: &str, result: Result<T>) -> Result<T> {
     match result {
         Err(error) if error.code == Code::NotFound => match refuse_if_unrecovered(app, project_id).await {
-            Ok(()) => Err(in_users_names(app, project_id, error).await),
+            Ok(()) => Err(in_users_names(app, project_id, as_missing_data(error)).await),
             // The code stays, because a project that is still being created has no tenant either.
             Err(why) => Err(Error::not_found(why.message)),
         },
         Err(error) if error.code != Code::Unavailable => Err(in_users_names(app, project_id, error).await),
         result => result,
+    }
+}
+
+/// The user may see the project or branch in a list, as after a restore to before its purge.
+fn as_missing_data(error: Error) -> Error {
+    match error.message.strip_prefix("there is no ") {
+        Some(what) => Error::not_found(format!("the storage has no data of {what}")),
+        None => error,
     }
 }
 

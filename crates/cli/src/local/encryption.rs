@@ -32,6 +32,7 @@ pub fn run(dir: &Path, command: &Command) -> Result<ExitCode> {
             let locked = key_file.is_none().then(|| Cluster::locked(dir)).transpose()?;
             let file = locked.as_ref().map(|(cluster, _)| encryption::key_file(cluster, None)).transpose()?.or(key_file.clone());
             let file = file.expect("the option or the cluster names it");
+            locked.iter().try_for_each(|(cluster, _)| encryption::check_before_rotation(cluster, &file))?;
             let label = encryption::rotate(&file, save_to.as_deref().map(saving).as_ref())?;
             progress::line(&format!(
                 "{} now wraps with key {label}. Pageservers follow within seconds of getting this file, and delete the old keyrings after the \

@@ -337,7 +337,8 @@ pub fn of_bucket(cluster: &Cluster, status: Option<&Status>) -> Vec<Problem> {
 
 pub fn of_branch(tenant: &str, branch: &str, ingest_stopped: &str) -> Problem {
     let way_out = "Reads show the data up to that record. If the bucket or a disk fails, repair that, and nothing is lost. If the \
-         record itself is the cause, a newer release may know it; `ironpage branch restore` goes back to before it. \
+         record is damaged, run `ironpage scrub`; if it is unknown, a newer release may know it. `ironpage branch restore` \
+         goes back to before it, and gives up the later commits, so first run pg_dump on an endpoint that still runs. \
          For a followed branch, use `ironpage branch create --at LSN`, or follow its server anew";
     Problem::new(branch_in_words(tenant, branch), format!("the pageserver takes no more of its WAL: {ingest_stopped}"), way_out)
 }

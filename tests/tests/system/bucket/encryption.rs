@@ -560,6 +560,7 @@ fn a_check_right_after_a_start_fails_if_the_key_file_lacks_the_key_in_use() {
         let tenants = &cluster.json(&["status"])["bucket"]["tenants"];
         items(tenants).iter().all(|tenant| tenant["encryption"]["is_only_in_memory"] == true)
     });
+    assert_says(&cluster.must_fail(1, &["encryption", "rotate", "--save-to", &safe.file("unused")]), "nothing was changed");
     let said = exits(0, cluster.command(&["down"])).concat();
     ["the data keys of tenants '", "'main'", "'other'"].iter().for_each(|it| assert_says(&said, it));
     cluster.start();

@@ -260,6 +260,22 @@ fn a_restore_keeps_what_is_deleted_and_a_restore_to_an_earlier_time_undoes_the_d
 }
 
 #[test]
+fn a_restore_to_before_a_purge_says_that_the_project_has_no_data() {
+    let first = Platform::up("purged-original", &[]);
+    let time = first.sql(&first.project("gone").uri, "select to_json(clock_timestamp()) #>> '{}'");
+    first.cluster.must(&["project", "delete", "gone", "--recursive", "--purge"]);
+    wait_uploaded(&first.cluster);
+    first.cluster.must(&["down"]);
+    let cluster = Cluster::prepare("purged-earlier");
+    let [from, to] = [&first.cluster, &cluster].map(|it| it.dir.join("bucket").display().to_string());
+    restore(&cluster, &["--bucket", &from, "--to", &to, "--tls"], &["--at", &time]);
+    let earlier = Platform::on(cluster, &[]);
+    let said = earlier.cluster.must_fail(1, &["--project", "gone", "connstr"]);
+    assert!(said.contains("the storage has no data of project 'gone'"), "{said}");
+    earlier.cluster.must(&["project", "delete", "gone", "--recursive", "--purge"]);
+}
+
+#[test]
 fn a_restore_to_before_an_undelete_does_not_purge_what_is_in_use() {
     let first = Platform::up("undelete-called-off", &[]);
     let [shop, blog] = ["shop", "blog"].map(|name| first.project(name));
