@@ -7,7 +7,7 @@ use crate::bucket::{assert_says, items, restore};
 use crate::collection::Load;
 use ironpage_tests::etcd::Etcd;
 use ironpage_tests::s3::{Fault, Server};
-use ironpage_tests::{Cluster, Outcome, keeps_within, signal, wait_until};
+use ironpage_tests::{Cluster, Outcome, eventually, keeps_within, signal, wait_until};
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
@@ -243,7 +243,7 @@ fn a_pageserver_is_removed_only_once_its_deleted_tenants_have_left_the_bucket() 
     // The wait outlasts a restart of the pageserver that the command asks.
     let (mut removal, said) = begin();
     cluster.kill(&cluster.nth("pageserver", 0));
-    let stand_in = TcpListener::bind(("127.0.0.1", cluster.port_base + 5)).unwrap();
+    let stand_in = eventually("the port is free", MINUTE, || TcpListener::bind(("127.0.0.1", cluster.port_base + 5)).ok());
     stand_in.set_nonblocking(true).unwrap();
     wait_until("the command asks in vain", MINUTE, || stand_in.accept().is_ok());
     drop(stand_in);

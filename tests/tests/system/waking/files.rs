@@ -219,7 +219,9 @@ fn a_database_that_is_renamed_while_a_drop_waits_for_it_keeps_its_blocks() {
     renames.send("begin; alter database a rename to kept");
     assert_eq!(renames.answer(minute), done);
     drops.send("drop database if exists a");
-    wait_until("the drop waits", minute, || endpoint.sql("select count(*) from pg_locks where not granted") == "1");
+    // An autovacuum worker may wait for the database too.
+    let waiting = "select count(*) from pg_stat_activity where wait_event_type = 'Lock' and query like 'drop database%'";
+    wait_until("the drop waits", minute, || endpoint.sql(waiting) == "1");
     renames.send("commit");
     assert_eq!([renames.answer(minute), drops.answer(minute)], [done.clone(), done]);
     assert!(endpoint.counter("cached_blocks") >= cached, "blocks that the pageserver may still lack were forgotten");
