@@ -32,6 +32,9 @@ use std::time::{Duration, SystemTime};
 /// How long before its end a certificate counts as a problem.
 const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 86_400);
 
+/// From the pageserver's sentence about each safekeeper that lacks a tenant's register (crates/bucket/src/generation/round.rs).
+const NO_REGISTER: &str = "has no generation record";
+
 /// Something that needs attention. `status --check` fails if there is any.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Problem {
@@ -128,6 +131,9 @@ pub fn of_daemon(cluster: &Cluster, daemon: &Daemon, state: &DaemonState) -> Vec
         DaemonState::Dead => Vec::new(),
         DaemonState::Starting(process) => {
             let what = daemon.recovering().unwrap_or("does not answer".into());
+            if let Some(way_out) = for_lost_registers(&what) {
+                return vec![Problem::new(daemon.name(), what, way_out)];
+            }
             let if_frozen = format!("If a signal has stopped it, run `kill -CONT {}`", process.pid);
             vec![Problem::new(daemon.name(), what, format!("It may still be starting; its log is {log}. {if_frozen}{if_broken}"))]
         }
@@ -172,6 +178,14 @@ pub fn sole_cause(cluster: &Cluster, others: &[Problem]) -> Option<Problem> {
         let way_out = "`ironpage up` starts it. `ironpage status` on another machine shows whether a deputy has taken over";
         Problem::new("this machine", "is stopped", way_out)
     })
+}
+
+/// The pageserver replaces one lost register by itself, but not two.
+fn for_lost_registers(what: &str) -> Option<&'static str> {
+    (what.matches(NO_REGISTER).count() >= 2).then_some(
+        "That record is the file registers/TENANT of a safekeeper, whose log says if it is damaged. \
+         docs/operations/troubleshooting.md says what to do",
+    )
 }
 
 /// Further advice for a safekeeper.
@@ -314,7 +328,7 @@ pub fn of_endpoint(cluster: &Cluster, endpoint: &Endpoint, state: Option<&Endpoi
 }
 
 pub fn of_bucket(cluster: &Cluster, status: Option<&Status>) -> Vec<Problem> {
-    let mut way_out = "Data that the bucket lacks stays on the cluster's disks, and fills them".to_string();
+    let mut way_out = "If uploads fail, new data stays on the cluster's disks, and fills them".to_string();
     let branches = status.iter().flat_map(|status| &status.tenants).flat_map(|tenant| &tenant.branches);
     if let evicted_bytes @ 1.. = branches.map(|branch| branch.evicted_bytes).sum() {
         let evicted = progress::bytes(evicted_bytes);
@@ -327,7 +341,7 @@ pub fn of_bucket(cluster: &Cluster, status: Option<&Status>) -> Vec<Problem> {
                 "The control plane and all its projects wait for this tenant"
             }
             Some(_) => "Other tenants are not affected",
-            None => &way_out,
+            None => for_lost_registers(what).unwrap_or(&way_out),
         };
         Problem::new("bucket", what, way_out)
     });

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::bucket::damage::{lose_pageserver, try_up};
+use std::process::Stdio;
 
 /// One file of each safekeeper. The cluster has only one tenant.
 fn copies(cluster: &Cluster) -> [PathBuf; 3] {
@@ -50,4 +51,29 @@ fn without_an_intact_copy_a_recovery_takes_the_buckets_metadata_unless_that_is_o
     assert_says(&cluster.must(&["tenant", "recover", "main"]), "is served again");
     cluster.must(&["endpoint", "start", "new"]);
     assert_eq!(cluster.sql_on("new", ALL_ROWS), expected);
+}
+
+/// Follows docs/operations/troubleshooting.md.
+#[test]
+fn status_names_the_file_if_two_generation_records_are_damaged_and_a_copy_of_the_third_repairs_them() {
+    let cluster = Cluster::up("lost-registers");
+    let expected = load(&cluster, 100);
+    wait_confirmed(&cluster);
+    let copies = copies(&cluster);
+    let registers = copies.clone().map(|file| file.with_extension(""));
+    lose_pageserver(&cluster);
+    registers[..2].iter().for_each(|file| fs::write(file, "damaged").unwrap());
+    let mut waiting = starting(&cluster, &["up", "--detach"], &[""; 0]).stderr(Stdio::null()).spawn().unwrap();
+    wait_until("status names the file", MINUTE, || {
+        String::from_utf8_lossy(&cluster.ironpage(&["status"]).stdout).contains("the file registers/TENANT")
+    });
+    signal(waiting.id() as _, libc::SIGINT);
+    waiting.wait().unwrap();
+    cluster.must(&["down"]);
+    for [first, second, intact] in [registers, copies] {
+        [first, second].iter().for_each(|file| fs::write(file, fs::read(&intact).unwrap()).unwrap());
+    }
+    cluster.start();
+    assert_eq!(cluster.sql(ALL_ROWS), expected);
+    cluster.must(&["branch", "create", "later"]);
 }
