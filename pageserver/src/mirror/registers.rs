@@ -27,6 +27,13 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// changes would pile up connections to a safekeeper that hangs.
 const COPIES_MAX: usize = 16;
 
+/// A safekeeper that does not answer, or has no copy yet, is in neither list.
+pub struct Copies {
+    pub intact: Vec<NodeId>,
+    pub damaged: Vec<NodeId>,
+    pub have_all_answered: bool,
+}
+
 /// This is a handle: clones share the limit on copies.
 #[derive(Clone)]
 pub struct Registers {
@@ -91,11 +98,13 @@ impl Registers {
         }
     }
 
-    /// The safekeepers that answer with a damaged copy of the metadata.
-    pub async fn damaged_copies(&self) -> Vec<NodeId> {
+    /// Reads each safekeeper's copy of the metadata.
+    pub async fn check_copies(&self) -> Copies {
         let round = self.ask(Question::of(Operation::Fetch), |_| false).await;
         let has_copy = |node| matches!(round.answers.get(node), Some(Answer::Holds(held)) if held.metadata != Version::default());
-        round.bodies.iter().filter(|(node, body)| has_copy(*node) && self.decode(body).is_none()).map(|(node, _)| *node).collect()
+        let holders = round.bodies.keys().filter(|node| has_copy(*node));
+        let (intact, damaged) = holders.partition(|node| self.decode(&round.bodies[*node]).is_some());
+        Copies { intact, damaged, have_all_answered: round.answers.len() == round.asked }
     }
 
     /// Where a safekeeper's directory has its copy of the metadata.

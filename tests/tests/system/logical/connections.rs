@@ -114,6 +114,7 @@ fn nothing_leaves_before_a_quorum_has_it() {
     let mut dropping = cluster.session();
     cluster.sql("select pg_cancel_backend(active_pid) from pg_replication_slots where slot_name = 's'");
     assert!(matches!(peeking.answer(MINUTE), Outcome::Failed(_)));
+    dropping.must("set statement_timeout = 300");
     assert_eq!(dropping.run("select pg_drop_replication_slot('s')", Duration::from_secs(1)), Outcome::Waiting);
 
     super::destroy_endpoint(&cluster);

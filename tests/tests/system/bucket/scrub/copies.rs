@@ -24,6 +24,30 @@ fn a_pass_writes_damaged_and_missing_copies_again() {
 }
 
 #[test]
+fn a_copy_stays_damaged_while_its_safekeeper_does_not_answer() {
+    let cluster = Cluster::up("scrub-silent-copy");
+    wait_confirmed(&cluster);
+    let [first, second, _] = copies(&cluster);
+    let (obstacle, before) = (first.with_extension("metadata.tmp"), fs::read(&second).unwrap());
+    fs::create_dir(&obstacle).unwrap();
+    invert(&first, 20);
+    let during = std::thread::scope(|scope| {
+        let pass = scope.spawn(|| scrub(&cluster, 1));
+        wait_until("the repair has begun", MINUTE, || fs::read(&second).unwrap() != before);
+        cluster.kill(&cluster.nth("safekeeper", 0));
+        pass.join().unwrap()
+    });
+    for said in [during, scrub(&cluster, 1)] {
+        assert_says(&said, ".metadata of safekeeper-1 is damaged");
+        assert!(!said.contains("is written again"), "{said}");
+    }
+    fs::remove_dir(&obstacle).unwrap();
+    cluster.start();
+    scrub(&cluster, 0);
+    assert!(fs::read(&first).unwrap() == fs::read(&second).unwrap());
+}
+
+#[test]
 fn without_an_intact_copy_a_recovery_takes_the_buckets_metadata_unless_that_is_older() {
     let store = Server::start();
     let cluster = up_on(&store, "lost-copies", Duration::ZERO);
