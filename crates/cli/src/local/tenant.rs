@@ -28,7 +28,9 @@ fn recover(cluster: &Cluster, name: &str, request: RecoverTenant, format: Format
         let mut lines: Vec<_> = notes.chain(answer.losses.iter().map(|loss| format!("! {loss}"))).chain([end]).collect();
         if !answer.rewind_commands.is_empty() {
             lines.push(
-                "! `restore --at` was not applied to this tenant, so it has its latest state. To take it back, run:".into(),
+                "! `restore --at` was not applied to this tenant, so it has its latest state. To take it back, run these \
+                 commands. A protected branch also needs `--confirm NAME`:"
+                    .into(),
             );
             lines.extend(answer.rewind_commands.iter().map(|command| format!("    {command}")));
         }

@@ -19,7 +19,7 @@ pub enum Outcome {
     Intact,
     /// The file was trimmed, replaced or deleted meanwhile.
     NotNeeded,
-    /// Another daemon is in charge of the file now. Damage that was found earlier stays until that one has heard of it.
+    /// Another daemon is in charge of the file now, or has the file and does not answer. Damage that was found earlier stays.
     Moved,
     Repaired(String),
     Damaged {

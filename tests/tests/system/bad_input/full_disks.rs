@@ -30,6 +30,18 @@ fn pid(process: &Process) -> i32 {
 }
 
 #[test]
+fn doctor_checks_the_space_on_a_safekeepers_own_disk() {
+    let cluster = Cluster::up("doctor-space");
+    cluster.must(&["down"]);
+    let dir = cluster.nth("safekeeper", 1).data_dir;
+    let disk = Disk::under(&dir, 200);
+    let said = String::from_utf8(cluster.ironpage(&["doctor"]).stdout).unwrap();
+    let mentions = |dir: &std::path::Path| said.matches(&format!(" GiB free in {}", dir.display())).count();
+    assert_eq!(mentions(&cluster.dir), 1 + usize::from(disk.is_mounted()), "each file system appears once: {said}");
+    assert_eq!(said.contains(&format!("0 GiB free in {}: free some space", dir.display())), disk.is_mounted(), "{said}");
+}
+
+#[test]
 fn safekeepers_without_space_acknowledge_nothing_and_go_on_by_themselves_once_there_is_room() {
     let cluster = cluster("full-safekeeper");
     cluster.must(&["down"]);

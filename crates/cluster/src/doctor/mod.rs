@@ -1,24 +1,18 @@
 //! `ironpage doctor`: checks whether this machine can run a cluster, and says how to fix what is missing.
 
+mod disks;
+
 use crate::cluster::{Cluster, DEFAULT_PORT_BASE, DEVICE_MODEL};
 use crate::daemons;
-use crate::luks::{self, Disk};
-use ironpage_agent::machine::member::Member;
-use ironpage_agent::machine::storage::Kind;
-use ironpage_agent::machine::storage::config::Config;
 use ironpage_endpoint::installed::{self, Server, pg_config, server_version};
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::state::State;
 use ironpage_endpoint::user::Owner;
 use ironpage_endpoint::{port, sys};
 use ironpage_layout::postgres::version::release_in_words;
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Free space below which `doctor` warns.
-const SPACE_WARN_BYTES: u64 = 10 << 30;
-const SPACE_FAIL_BYTES: u64 = 1 << 30;
 /// If a process may lock less memory than this, the daemons' rings may not fit.
 const MEMLOCK_MIN_BYTES: u64 = 1 << 20;
 
@@ -110,72 +104,6 @@ fn memlock() -> Finding {
         Ok(None) => ok("memlock", "unlimited"),
         Err(error) => warn("memlock", format!("cannot read the limit: {error}")),
     }
-}
-
-fn space(dir: &Path) -> Finding {
-    let dir = existing(dir);
-    match sys::free_space(&dir) {
-        Ok(bytes) => {
-            let text = format!("{} GiB free in {}", bytes >> 30, dir.display());
-            match bytes {
-                0..SPACE_FAIL_BYTES => fail("disk space", format!("{text}: free some space, WAL alone needs more")),
-                SPACE_FAIL_BYTES..SPACE_WARN_BYTES => warn(
-                    "disk space",
-                    format!(
-                        "{text}: when the disk runs low, the pageserver drops history early, unless the bucket is elsewhere (`ironpage up --bucket URL`)"
-                    ),
-                ),
-                _ => ok("disk space", text),
-            }
-        }
-        Err(error) => fail("disk space", format!("cannot find out how much is free in {}: {error}", dir.display())),
-    }
-}
-
-/// One finding for each disk with data. Only the bucket is encrypted by Ironpage itself.
-fn encryption(dir: &Path) -> Vec<Finding> {
-    let (cluster, mut places) = (Cluster::open(dir).ok(), vec![dir.to_path_buf()]);
-    let bucket = cluster.as_ref().and_then(|cluster| crate::installed::bucket_location(cluster).ok()?);
-    if let Some(cluster) = &cluster {
-        places.push(cluster.settings.compute_dir.clone());
-        places.extend(daemons::all(cluster).into_iter().filter(|daemon| !daemon.is_elsewhere()).map(|daemon| daemon.dir));
-    }
-    let key_file = bucket.as_ref().and_then(|bucket| bucket.key_file.as_deref());
-    let unreadable = key_file.and_then(|path| ironpage_s3::KeyFile::read(path).err());
-    let mut is_wanted = key_file.is_some();
-    if let Ok(member) = Member::open(dir) {
-        let (machine, mut configs) = (member.machine(), Vec::new());
-        let own = machine.places();
-        configs.extend([Kind::Safekeeper, Kind::Pageserver].into_iter().filter_map(|kind| Config::read(&own, kind).ok()));
-        is_wanted |= configs.iter().any(|config| config.get("encryption_key").is_some());
-        places.extend(configs.iter().filter_map(|config| config.path("dir")).chain([machine.compute_dir.clone()]));
-    }
-    places.extend(bucket.filter(|bucket| bucket.key_file.is_none()).and_then(|bucket| bucket.directory()));
-    let mut disks = BTreeMap::<Disk, Vec<String>>::new();
-    for place in places.iter().map(|place| std::path::absolute(place).unwrap_or(place.clone())) {
-        let on_disk = disks.entry(luks::disk_of(&existing(&place))).or_default();
-        if !on_disk.iter().any(|above| place.starts_with(above)) {
-            on_disk.push(place.display().to_string());
-        }
-    }
-    for area in luks::swap_areas() {
-        disks.entry(luks::disk_of(&area)).or_default().push(format!("swap in {}", area.display()));
-    }
-    let level = if is_wanted { Level::Warn } else { Level::Ok };
-    let finding = |(disk, places): (Disk, Vec<String>)| {
-        let (what, places) = ("encryption", places.join(", "));
-        match disk {
-            Disk::Encrypted => ok(what, format!("dm-crypt under {places}")),
-            Disk::Plain(name) => Finding {
-                level,
-                what,
-                text: format!("{name} is not encrypted, and has {places}: LUKS would protect a stolen disk"),
-            },
-            Disk::Unknown => Finding { level, what, text: format!("not known for {places}, where no block device can be asked") },
-        }
-    };
-    let unreadable = unreadable.map(|error| fail("encryption", format!("no pageserver starts without its key file: {error}")));
-    unreadable.into_iter().chain(disks.into_iter().map(finding)).collect()
 }
 
 fn device_model(dir: &Path) -> Finding {
@@ -274,8 +202,10 @@ fn ports(dir: &Path) -> Vec<Finding> {
 }
 
 pub fn examine(dir: &Path) -> Vec<Finding> {
-    let mut findings = vec![kernel(), io_uring(), direct_io(dir), memlock(), space(dir), device_model(dir), user(dir)];
-    findings.extend(encryption(dir));
+    let (mut findings, places) = (vec![kernel(), io_uring(), direct_io(dir), memlock()], disks::Places::of(dir));
+    findings.extend(places.space());
+    findings.extend([device_model(dir), user(dir)]);
+    findings.extend(places.encryption());
     findings.extend(postgres());
     findings.push(programs());
     findings.extend(ports(dir));
