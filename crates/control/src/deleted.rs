@@ -47,11 +47,23 @@ pub fn restriction(endpoint: &rows::Endpoint) -> Option<Restriction> {
 }
 
 /// Several deleted objects may have had one name. `id` gives the id and the time of the deletion.
-pub fn only<T>(mut found: Vec<T>, what: &str, named: &str, id: impl Fn(&T) -> (&String, &Option<Time>)) -> Result<T> {
+///
+/// Those that are `leaving` count too, or a purge right after a deletion would destroy an earlier namesake. Read them before
+/// `found`, so that one whose deletion ends in between is not missed.
+pub fn only<T>(
+    mut found: Vec<T>,
+    leaving: &[T],
+    what: &str,
+    named: &str,
+    id: impl Fn(&T) -> (&String, &Option<Time>),
+) -> Result<T> {
     let name = quoted(named);
-    if found.len() > 1 {
-        let each = found.iter().rev().take(10).map(id);
-        let each = each.map(|(id, time)| format!("{id} (deleted at {})", time.as_ref().map_or("", |time| &time.0)));
+    let leaving = Vec::from_iter(leaving.iter().filter(|it| found.iter().all(|kept| id(kept).0 != id(it).0)));
+    if !found.is_empty() && found.len() + leaving.len() > 1 {
+        let each = leaving.into_iter().chain(found.iter().rev()).take(10).map(&id).map(|(id, time)| match time {
+            Some(Time(time)) => format!("{id} (deleted at {time})"),
+            None => format!("{id} (its deletion has not ended yet)"),
+        });
         let each = each.collect::<Vec<_>>().join(", ");
         return Err(Error::conflict(format!("more than one deleted {what} is named {name}. Use an id: {each}")));
     }
@@ -67,7 +79,12 @@ impl Session {
         self.all(&query, &[&id_or_name]).await
     }
 
-    /// The same for branches.
+    /// The projects of this name whose deletion has begun, and which are not yet among the deleted ones.
+    pub async fn leaving_projects(&self, name: &str) -> Result<Vec<rows::Project>> {
+        self.all("SELECT * FROM project_states WHERE name = $1 AND state = 'deleting'", &[&name]).await
+    }
+
+    /// The branches that can be undeleted, in the order of their deletion.
     pub async fn deleted_branches(&self, project_id: &str, id_or_name: &str) -> Result<Vec<rows::Branch>> {
         let query =
             format!("SELECT * FROM stored_branches WHERE project_id = $1 AND $2 IN (id, name) AND {IS_KEPT} ORDER BY deleted_at");
@@ -75,7 +92,9 @@ impl Session {
     }
 
     pub async fn deleted_branch(&self, project_id: &str, id_or_name: &str) -> Result<rows::Branch> {
-        only(self.deleted_branches(project_id, id_or_name).await?, "branch", id_or_name, |it| (&it.id, &it.deleted_at))
+        let query = "SELECT * FROM branch_states WHERE project_id = $1 AND name = $2 AND state = 'deleting'";
+        let leaving: Vec<rows::Branch> = self.all(query, &[&project_id, &id_or_name]).await?;
+        only(self.deleted_branches(project_id, id_or_name).await?, &leaving, "branch", id_or_name, |it| (&it.id, &it.deleted_at))
     }
 }
 

@@ -139,13 +139,19 @@ impl Caller {
     }
 
     pub async fn deleted_project(&self, db: &Session, id_or_name: &str) -> Result<rows::Project> {
-        deleted::only(self.deleted_projects(db, id_or_name).await?, "project", id_or_name, |it| (&it.id, &it.deleted_at))
+        let leaving = self.own(db.leaving_projects(id_or_name).await?, id_or_name);
+        deleted::only(self.deleted_projects(db, id_or_name).await?, &leaving, "project", id_or_name, |it| {
+            (&it.id, &it.deleted_at)
+        })
     }
 
     async fn deleted_projects(&self, db: &Session, id_or_name: &str) -> Result<Vec<rows::Project>> {
-        let mut all = db.deleted_projects(id_or_name).await?;
+        Ok(self.own(db.deleted_projects(id_or_name).await?, id_or_name))
+    }
+
+    fn own(&self, mut all: Vec<rows::Project>, id_or_name: &str) -> Vec<rows::Project> {
         all.retain(|project| self.role_at(&project.organisation_id, &project.id).is_some() && self.means(project, id_or_name));
-        Ok(all)
+        all
     }
 
     fn means(&self, project: &rows::Project, id_or_name: &str) -> bool {

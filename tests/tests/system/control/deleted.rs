@@ -6,7 +6,7 @@ use crate::bucket::encryption::{Safe, id_of};
 use crate::bucket::{assert_says, exits, items, restore, starting, wait_uploaded};
 use ironpage_tests::platform::text;
 use ironpage_tests::s3::Server;
-use ironpage_tests::{Cluster, Outcome, Platform, Project, eventually, wait_until};
+use ironpage_tests::{Cluster, Outcome, Platform, Project, eventually, signal, wait_until};
 use serde_json::{Value, json};
 
 const NONE: Value = Value::Null;
@@ -88,6 +88,37 @@ fn a_project_refuses_everybody_while_it_is_deleted_and_comes_back_as_it_was() {
     assert_eq!(Vec::from_iter(items(&log).iter().map(|entry| &entry["status"])), [200, 409, 403]);
     assert_eq!(log[0]["project_id"], id(&shop.path));
     assert_consistent(platform, &shop);
+}
+
+#[test]
+fn the_name_of_a_running_deletion_purges_no_earlier_namesake() {
+    let platform = Platform::up("undelete-namesake", &[]);
+    let (admin, main) = (platform.caller(&platform.key), platform.project("main"));
+    let project = || platform.project("shop");
+    let branch = || {
+        let branch = platform.branch(&main, &json!({ "name": "staging" }));
+        protect(&platform, &branch.branch_path, &[true, false]);
+        branch
+    };
+    let (old_project, old_branch) = (project().path, branch().branch_path);
+    [&old_project, &old_branch].into_iter().for_each(|path| drop(platform.must("DELETE", path, &NONE)));
+    let (project, branch) = (project(), branch());
+    let cases = [
+        (&project, &project.path, "/v1/deleted-projects/shop".to_string(), &old_project),
+        (&branch, &branch.branch_path, format!("{}/deleted-branches/staging", main.path), &old_branch),
+    ];
+    for (new, path, by_name, old) in cases {
+        // A deletion waits for the stop of the endpoint.
+        platform.sql(&new.uri, "select 1");
+        let postmaster = platform.cluster.process("postgres", &new.endpoint).pid.unwrap();
+        signal(postmaster, libc::SIGSTOP);
+        assert_eq!(platform.call("DELETE", path, &NONE).0, 202);
+        let running = format!("{} (its deletion has not ended yet), {} (deleted at", id(path), id(old));
+        admin.is_refused("DELETE", &by_name, NONE, (409, &running));
+        admin.is_refused("POST", &format!("{by_name}/undelete"), json!({ "name": "other" }), (409, &running));
+        signal(postmaster, libc::SIGCONT);
+    }
+    platform.must("POST", &format!("/v1/deleted-projects/{}/undelete", id(&old_project)), &json!({ "name": "old" }));
 }
 
 #[test]
