@@ -1,4 +1,4 @@
-//! The findings about each disk that has data of this machine: its free space, and its encryption.
+//! The findings about each disk that has data of this machine: whether it is there, its free space, and its encryption.
 
 use super::{Finding, Level, existing, fail, ok, warn};
 use crate::cluster::Cluster;
@@ -7,7 +7,7 @@ use crate::luks::{self, Disk};
 use ironpage_agent::machine::member::Member;
 use ironpage_agent::machine::storage::Kind;
 use ironpage_agent::machine::storage::config::Config;
-use ironpage_endpoint::sys;
+use ironpage_endpoint::{progress, sys};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 /// Free space below which `doctor` warns.
 const SPACE_WARN_BYTES: u64 = 10 << 30;
 const SPACE_FAIL_BYTES: u64 = 1 << 30;
+const IF_UNMOUNTED: &str = "If a disk is not mounted, mount it before `ironpage up`. Otherwise see `ironpage status`";
 
 pub struct Places {
     /// The directories of the cluster, its endpoints and its daemons.
@@ -24,15 +25,23 @@ pub struct Places {
     bucket: Option<PathBuf>,
     key_file: Option<PathBuf>,
     wants_encryption: bool,
+    /// About directories that are gone. They are not among the above, because the disk below their mount point is not theirs.
+    lost: Vec<Finding>,
 }
 
 impl Places {
     pub fn of(dir: &Path) -> Places {
         let (cluster, mut local) = (Cluster::open(dir).ok(), vec![dir.to_path_buf()]);
         let bucket = cluster.as_ref().and_then(|cluster| crate::installed::bucket_location(cluster).ok()?);
+        let mut lost = Vec::new();
         if let Some(cluster) = &cluster {
             local.push(cluster.settings.compute_dir.clone());
-            local.extend(daemons::all(cluster).into_iter().filter(|daemon| !daemon.is_elsewhere()).map(|daemon| daemon.dir));
+            for daemon in daemons::all(cluster).into_iter().filter(|daemon| !daemon.is_elsewhere()) {
+                match daemon.fault().or_else(|| daemon.missing_data_dir()).map(|fault| fault.in_words(&daemon.dir)) {
+                    Some(fault) => lost.push(fail("disk", format!("{} {fault}. {IF_UNMOUNTED}", daemon.name()))),
+                    None => local.push(daemon.dir),
+                }
+            }
         }
         let key_file = bucket.as_ref().and_then(|bucket| bucket.key_file.clone());
         let mut wants_encryption = key_file.is_some();
@@ -43,13 +52,19 @@ impl Places {
             wants_encryption |= configs.iter().any(|config| config.get("encryption_key").is_some());
             local.extend(configs.iter().filter_map(|config| config.path("dir")).chain([machine.compute_dir.clone()]));
         }
-        Places { local, bucket: bucket.and_then(|bucket| bucket.directory()), key_file, wants_encryption }
+        let mut bucket = bucket.and_then(|bucket| bucket.directory());
+        // Only a warning, because the first start makes this directory.
+        if let Some(dir) = bucket.take_if(|dir| matches!(dir.try_exists(), Ok(false))) {
+            lost.push(warn("disk", format!("the bucket's directory {} is missing. {IF_UNMOUNTED}", dir.display())));
+        }
+        Places { local, bucket, key_file, wants_encryption, lost }
     }
 
-    /// One finding for each file system.
+    /// One finding for each lost directory, and for the space of each file system.
     pub fn space(&self) -> Vec<Finding> {
         let (mut devices, dirs) = (BTreeSet::new(), self.local.iter().chain(&self.bucket).map(|place| existing(place)));
-        dirs.filter(|dir| devices.insert(fs::metadata(dir).ok().map(|it| it.dev()))).map(|dir| space(&dir)).collect()
+        let dirs = dirs.filter(|dir| devices.insert(fs::metadata(dir).ok().map(|it| it.dev())));
+        self.lost.iter().cloned().chain(dirs.map(|dir| space(&dir))).collect()
     }
 
     /// One finding for each disk. Only the bucket is encrypted by Ironpage itself.
@@ -90,13 +105,13 @@ impl Places {
 fn space(dir: &Path) -> Finding {
     match sys::free_space(dir) {
         Ok(bytes) => {
-            let text = format!("{} GiB free in {}", bytes >> 30, dir.display());
+            let text = format!("{} free in {}", progress::bytes(bytes), dir.display());
             match bytes {
                 0..SPACE_FAIL_BYTES => fail("disk space", format!("{text}: free some space, WAL alone needs more")),
                 SPACE_FAIL_BYTES..SPACE_WARN_BYTES => warn(
                     "disk space",
                     format!(
-                        "{text}: when the disk runs low, the pageserver drops history early, unless the bucket is elsewhere (`ironpage up --bucket URL`)"
+                        "{text}: add space before it is full. On a disk with both the pageserver and the bucket, history is dropped early when space runs low"
                     ),
                 ),
                 _ => ok("disk space", text),

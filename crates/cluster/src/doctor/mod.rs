@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 const MEMLOCK_MIN_BYTES: u64 = 1 << 20;
 
 /// One line of the report.
+#[derive(Clone)]
 pub struct Finding {
     pub level: Level,
     pub what: &'static str,

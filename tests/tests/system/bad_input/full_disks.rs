@@ -30,15 +30,26 @@ fn pid(process: &Process) -> i32 {
 }
 
 #[test]
-fn doctor_checks_the_space_on_a_safekeepers_own_disk() {
+fn doctor_reports_a_full_or_unmounted_disk_of_a_safekeeper() {
     let cluster = Cluster::up("doctor-space");
     cluster.must(&["down"]);
     let dir = cluster.nth("safekeeper", 1).data_dir;
     let disk = Disk::under(&dir, 200);
-    let said = String::from_utf8(cluster.ironpage(&["doctor"]).stdout).unwrap();
-    let mentions = |dir: &std::path::Path| said.matches(&format!(" GiB free in {}", dir.display())).count();
-    assert_eq!(mentions(&cluster.dir), 1 + usize::from(disk.is_mounted()), "each file system appears once: {said}");
-    assert_eq!(said.contains(&format!("0 GiB free in {}: free some space", dir.display())), disk.is_mounted(), "{said}");
+    let doctor = || String::from_utf8(cluster.ironpage(&["doctor"]).stdout).unwrap();
+    let (said, is_mounted) = (doctor(), disk.is_mounted());
+    let mentions = said.matches(&format!(" free in {}", cluster.dir.display())).count();
+    assert_eq!(mentions, 1 + usize::from(is_mounted), "each file system appears once: {said}");
+    assert_eq!(said.contains(&format!("MiB free in {}: free some space", dir.display())), is_mounted, "{said}");
+    assert!(!said.contains("is not mounted"), "{said}");
+
+    drop(disk);
+    for gone in [dir, cluster.dir.join("bucket")] {
+        std::fs::rename(&gone, gone.with_extension("away")).unwrap();
+    }
+    let said = cluster.ironpage(&["doctor"]);
+    assert_eq!(said.status.code(), Some(1));
+    let said = String::from_utf8(said.stdout).unwrap();
+    assert!(said.contains("safekeeper-2 has lost its disk") && said.contains("/bucket is missing"), "{said}");
 }
 
 #[test]
