@@ -65,10 +65,10 @@ async fn check(branches: &Branches, timeline: &Rc<Timeline>, layer: &LayerRecord
             Err(error) => format!("Reads use the bucket's intact copy, which cannot be written to the disk yet: {error}"),
         },
         Some((Ok(Condition::Damaged { .. }), config)) if config.place == Place::Elsewhere || config.bucket.encrypts() => {
-            format!("So is its object {key}. {WITHOUT_COPY}")
+            format!("Its object {key} is damaged. {WITHOUT_COPY}")
         }
         Some((Ok(Condition::Damaged { .. }), _)) => {
-            format!("So is its object {key}, which on the same disk is usually a link to it. {WITHOUT_COPY}")
+            format!("Its object {key} is damaged. On the same disk, that is usually a link to the file. {WITHOUT_COPY}")
         }
         Some((Ok(Condition::Missing), _)) => format!("The bucket has no copy. {WITHOUT_COPY}"),
         Some((Err(error), _)) => format!("The repair waits for the bucket: {error}"),
