@@ -280,6 +280,10 @@ pub fn free_space(path: &std::path::Path) -> io::Result<u64> {
     Ok(stat.f_bavail * stat.f_frsize)
 }
 
+pub fn is_mounted_read_only(path: &std::path::Path) -> bool {
+    rustix::fs::statvfs(path).is_ok_and(|stat| stat.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
+}
+
 /// Overwrites parts of `argument` in this process's list of arguments, which everyone on the machine can read. No other
 /// thread of ours may read the list meanwhile.
 pub fn overwrite_arguments(argument: &[u8], parts: &[std::ops::Range<usize>]) {

@@ -50,7 +50,14 @@ impl Places {
             let own = machine.places();
             configs.extend([Kind::Safekeeper, Kind::Pageserver].into_iter().filter_map(|kind| Config::read(&own, kind).ok()));
             wants_encryption |= configs.iter().any(|config| config.get("encryption_key").is_some());
-            local.extend(configs.iter().filter_map(|config| config.path("dir")).chain([machine.compute_dir.clone()]));
+            for config in &configs {
+                match config.lost_dir() {
+                    Some(dir) => lost
+                        .push(fail("disk", format!("the safekeeper cannot use its data in {}. {IF_UNMOUNTED}", dir.display()))),
+                    None => local.extend(config.path("dir")),
+                }
+            }
+            local.push(machine.compute_dir.clone());
         }
         let mut bucket = bucket.and_then(|bucket| bucket.directory());
         // Only a warning, because the first start makes this directory.
@@ -104,6 +111,10 @@ impl Places {
 
 fn space(dir: &Path) -> Finding {
     match sys::free_space(dir) {
+        Ok(_) if sys::is_mounted_read_only(dir) => fail(
+            "disk",
+            format!("{} is on a read-only file system: look for disk errors in `dmesg`, and mount it for writing", dir.display()),
+        ),
         Ok(bytes) => {
             let text = format!("{} free in {}", progress::bytes(bytes), dir.display());
             match bytes {

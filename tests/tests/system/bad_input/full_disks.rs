@@ -30,7 +30,7 @@ fn pid(process: &Process) -> i32 {
 }
 
 #[test]
-fn doctor_reports_a_full_or_unmounted_disk_of_a_safekeeper() {
+fn doctor_reports_a_full_read_only_or_unmounted_disk_of_a_safekeeper() {
     let cluster = Cluster::up("doctor-space");
     cluster.must(&["down"]);
     let dir = cluster.nth("safekeeper", 1).data_dir;
@@ -41,6 +41,10 @@ fn doctor_reports_a_full_or_unmounted_disk_of_a_safekeeper() {
     assert_eq!(mentions, 1 + usize::from(is_mounted), "each file system appears once: {said}");
     assert_eq!(said.contains(&format!("MiB free in {}: free some space", dir.display())), is_mounted, "{said}");
     assert!(!said.contains("is not mounted"), "{said}");
+    if is_mounted {
+        assert!(Command::new("mount").arg("-oremount,ro").arg(&dir).status().unwrap().success());
+        assert!(doctor().contains(&format!("{} is on a read-only file system", dir.display())), "{}", doctor());
+    }
 
     drop(disk);
     for gone in [dir, cluster.dir.join("bucket")] {

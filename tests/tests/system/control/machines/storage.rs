@@ -236,6 +236,10 @@ fn every_pageserver_follows_the_hosts_key_file_and_new_machines_restore_with_its
     ["b", "c"].iter().for_each(|name| drop(run(host, &format!("machine drain {name}"))));
     [host, &b.cluster, &c.cluster].iter().for_each(|cluster| drop(run(cluster, "down")));
     assert_eq!(objects_with(store, MARKER), [""; 0]);
+    let is_identity = |file: &std::path::PathBuf| file.ends_with("identity");
+    let identity = crate::collection::files_in(&c.cluster.dir).into_iter().find(is_identity).unwrap();
+    std::fs::remove_file(identity).unwrap();
+    assert_says(&String::from_utf8_lossy(&c.cluster.ironpage(&["doctor"]).stdout), "the safekeeper cannot use its data");
 
     let new = Cluster::prepare("s-decrypted");
     run(&new, &format!("{} --for-restore --encryption-key {}", init_line(&new, store), safe.file("saved-2")));
