@@ -51,6 +51,14 @@ on_target() { run "$TARGET" "$@"; }
 
 say() { printf '%s\n' "$@" >&2; }
 fail() { say "error: $1" "${@:2}"; exit 1; }
+# Ends the script after a command with the status $1. psql exits with 2 if it has no connection.
+finish_with() {
+    rm -rf "$scratch"
+    [ "$1" != 0 ] || return 0
+    [ "$1" != 2 ] || : "${after_failure:="A server does not answer. Run $command again when it is back."}"
+    [ -z "$after_failure" ] || say "$after_failure"
+    exit 1
+}
 # Fails with the message $3 unless the query $2 is true on the side $1.
 require() {
     local holds
@@ -114,6 +122,9 @@ check_servers() {
     require source "SELECT count(*) = 0 FROM pg_settings WHERE name ~ '^(statement|transaction|idle_in_transaction_session)_timeout$' AND reset_val <> '0'" \
         'a timeout on the source would cancel the copy of a large table' \
         'Set statement_timeout, idle_in_transaction_session_timeout and, from Postgres 17 on, transaction_timeout to 0 with ALTER ROLE CURRENT_USER SET.'
+    require source "SELECT coalesce(obj_description(to_regnamespace('ironpage_move'), 'pg_namespace') ~ '^ironpage_move_',
+        to_regnamespace('ironpage_move') IS NULL AND 'ironpage_move' NOT IN (SELECT pubname FROM pg_publication))" \
+        'the source has its own schema or publication named ironpage_move: rename it, because this script needs the name'
     require source "SELECT to_regnamespace('ironpage_move') IS NULL" 'the source is part of another move: check SOURCE and TARGET' \
         'If that move has failed, run give-up first.'
     require target 'SELECT count(*) = 0 FROM :relations r' "the target's database is not empty: create a new one"
@@ -533,7 +544,7 @@ esac
 [ "$SOURCE" != "$TARGET" ] || fail 'SOURCE and TARGET are the same'
 type psql pg_dump >/dev/null || fail "put Postgres's client programs into PATH"
 scratch=$(mktemp -d)
-trap 'status=$?; rm -rf "$scratch"; [ $status = 0 ] || { [ -z "$after_failure" ] || say "$after_failure"; exit 1; }' EXIT
+trap 'finish_with $?' EXIT
 trap 'exit 1' INT TERM
 [[ $command == compare || $command == drop-subscription ]] || lock_source
 "${command/-/_}"

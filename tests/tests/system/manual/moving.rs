@@ -335,6 +335,12 @@ fn the_copy_refuses_what_would_break_the_source_or_change_values() {
     sql("alter table log replica identity nothing; alter database old set statement_timeout = '1h'");
     moving.refuses(Step::Copy, "a timeout on the source");
     sql("alter database old reset statement_timeout");
+    for kind in ["schema", "publication"] {
+        stock.sql_in("old", &format!("create {kind} ironpage_move"));
+        moving.refuses(Step::Copy, "its own schema or publication named ironpage_move");
+        stock.sql_in("old", &format!("drop {kind} ironpage_move"));
+    }
+    Move { target: &new.replace("new", "absent"), ..moving }.refuses(Step::Copy, "Run copy again when it is back");
     moving.refuses(
         Step::Copy,
         "child inherits, and is the type of a column\npublic.log has no key to replicate by, but a foreign key",
