@@ -9,7 +9,8 @@ if [ "${1:-}" != --use ]; then
     rm -rf "$build/root"
     # With a common target directory, the packages share the builds of their dependencies.
     cargo install --locked --git "file://$repository" --rev "$(git -C "$repository" rev-parse HEAD)" --root "$build/root" \
-        --target-dir "$build/target" ironpage ironpage-safekeeper ironpage-pageserver ironpage-follow ironpage-libraries
+        --target-dir "$build/target" ironpage ironpage-safekeeper ironpage-pageserver ironpage-follow ironpage-libraries \
+        ironpage-control ironpage-proxy
     [ "$(id -u)" = 0 ] || exec sudo "$here/cargo-install.sh" --use "$build/root"
     set -- --use "$build/root"
 fi
@@ -24,6 +25,7 @@ on db1 chown -R ada: /home/ada/.cargo
 programs=$(as_user ls .cargo/bin)
 
 as_user ironpage-libraries
+follow_tutorial
 start_and_write
 as_user ironpage-follow --version
 say "a second installation does not disturb the running cluster"
@@ -32,6 +34,11 @@ expect 2000 query "select count(*) from t"
 restart_and_read
 on db1 sh -c 'cp /home/ada/.cargo/bin/extension/ironpage* /usr/share/postgresql/15/extension/'
 expect t query "create extension ironpage; select count(*) > 0 from ironpage_stats()"
+say "the control plane"
+as_user ironpage down
+as_user ironpage up --detach --control
+as_user ironpage project create shop
+expect 1 as_user ironpage psql --project shop -- -XqAt -c "select 1"
 stop_all
 as_user ironpage-libraries --remove
 expect "$programs" as_user ls .cargo/bin

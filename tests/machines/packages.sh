@@ -103,6 +103,8 @@ expect branch on db1 bash -c 'source /usr/share/bash-completion/bash_completion;
     COMP_WORDS=(ironpage bran) COMP_CWORD=1 COMP_LINE="ironpage bran" COMP_POINT=13
     "$(complete -p ironpage | sed -E "s/.*-F ([^ ]+).*/\1/")" ironpage bran ironpage; echo "${COMPREPLY[@]}"'
 
+follow_tutorial
+
 say "use"
 start_and_write
 expect t query "create extension ironpage; select count(*) > 0 from ironpage_stats()"

@@ -16,6 +16,19 @@ expect() {
     [ "$got" = "$1" ] || fail "${*:2} should print '$1', and printed '$got'"
 }
 
+# Keeps the lines that psql prints. tests/tests/system/manual/tutorial.rs compares the others too.
+answers_of_psql() { grep -E '^( |-|\(|[A-Z]+ (TABLE|[0-9 ]+)$)' | sed 's/ *$//'; }
+
+follow_tutorial() {
+    local blocks printed
+    say "the tutorial"
+    blocks=$(sed -n '/^```console/,/^```$/p' "$machines_source/../../docs/getting-started/tutorial.md")
+    printed=$(as_user timeout --foreground 300 bash -ec "mkdir demo; cd demo; $(sed -n 's/^\$ //p' <<<"$blocks")") ||
+        fail "a command of the tutorial ended with status $?: $printed"
+    diff <(answers_of_psql <<<"$blocks") <(answers_of_psql <<<"$printed") || fail "the tutorial shows other answers"
+    eventually 10 has_no_processes
+}
+
 start_and_write() {
     as_user ironpage up --detach
     query "create table t as select generate_series(1, 1000) n"
