@@ -98,7 +98,8 @@ fn pg_cron_runs_no_code_of_an_owner_as_a_superuser() {
     sql("update cron.job set username = 'postgres' where jobname = 'other'");
     let outcomes =
         "select string_agg(distinct username || ' ' || status, ', ') from cron.job_run_details where end_time is not null";
-    wait_until("both jobs have ended", 2 * MINUTE, || sql(outcomes) == "app succeeded, postgres failed");
+    wait_until("both jobs have ended", 2 * MINUTE, || ["app ", "postgres "].iter().all(|role| sql(outcomes).contains(role)));
+    assert_eq!(sql(outcomes), "app succeeded, postgres failed", "{}", sql("table cron.job_run_details"));
     assert_eq!(sql("select rolsuper from pg_roles where rolname = 'app'"), "f");
 
     // A job from a dump was scheduled elsewhere.
