@@ -48,8 +48,8 @@ pub fn restriction(endpoint: &rows::Endpoint) -> Option<Restriction> {
 
 /// Several deleted objects may have had one name. `id` gives the id and the time of the deletion.
 ///
-/// Those that are `leaving` count too, or a purge right after a deletion would destroy an earlier namesake. Read them before
-/// `found`, so that one whose deletion ends in between is not missed.
+/// `leaving` has the objects of that name whose deletion still runs. They make the name ambiguous too, because a purge right after a
+/// deletion must not destroy an earlier namesake. The caller reads `leaving` before `found`, so an object is always in one of them.
 pub fn only<T>(
     mut found: Vec<T>,
     leaving: &[T],

@@ -149,6 +149,35 @@ fn a_branch_without_its_manifest_is_rebuilt_from_wal_or_goes_back_only_if_the_op
 }
 
 #[test]
+fn an_orphan_without_its_manifest_goes_back_to_a_state_of_its_living_ancestor() {
+    let [old, new] = ["orphan-old", "orphan-new"].map(Cluster::prepare);
+    let bucket = Outside::of(&old);
+    up(&old, &bucket.arguments());
+    // Each statement writes more WAL than lies between two ingest checkpoints.
+    old.sql("create table t as select generate_series(1, 20000) i");
+    old.sql("create table filler as select generate_series(1, 20000)");
+    for (name, parent) in [("gone", "main"), ("orphan", "gone")] {
+        old.must(&["branch", "create", name, "--from", parent]);
+        old.must(&["endpoint", "start", name]);
+        old.sql_on(name, "insert into t values (0)");
+    }
+    old.sql("delete from t where i > 1");
+    let [gone, orphan] = ["gone", "orphan"].map(|name| old.branch(name).id);
+    old.must(&["endpoint", "stop", "gone"]);
+    old.must(&["branch", "delete", "gone", "--keep-children"]);
+    wait_until("the parent is gone", MINUTE, || objects(Path::new(&bucket.0), &gone, "manifests").is_empty());
+    wait_confirmed(&old);
+    old.must(&["destroy"]);
+    objects(Path::new(&bucket.0), &orphan, "manifests").iter().for_each(|path| fs::remove_file(path).unwrap());
+
+    assert_says(&exits(1, starting(&new, &["restore"], &bucket.arguments())).concat(), "branch 'orphan' ends at");
+    new.must(&["tenant", "recover", "main", "--accept-loss"]);
+    new.start();
+    new.must(&["endpoint", "start", "orphan"]);
+    assert_eq!([new.sql(COUNT), new.sql_on("orphan", COUNT)], ["1", "20000"]);
+}
+
+#[test]
 fn a_restore_fails_if_archived_wal_is_damaged_or_missing() {
     let [old, new] = ["damaged-wal-old", "damaged-wal-new"].map(Cluster::prepare);
     let bucket = Outside::of(&old);
