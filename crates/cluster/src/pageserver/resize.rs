@@ -4,13 +4,14 @@ use super::{AWAY_MAX, list, wait_until_listed};
 use crate::cluster::Cluster;
 use crate::daemons::{self, ANSWER_TIMEOUT, Daemon, State, launch};
 use crate::error::{Error, Result};
+use crate::safekeeper::disk;
 use crate::settings::pageservers::{self, Entry};
 use ironpage_agent::machine::registry::Registry;
 use ironpage_agent_wire::machines::Role;
 use ironpage_endpoint::api::ApiCode;
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::programs::Programs;
-use ironpage_endpoint::{Error as EndpointError, files, interrupts, progress};
+use ironpage_endpoint::{Error as EndpointError, interrupts, progress};
 use ironpage_storage_api::pageservers::PURGING;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -164,7 +165,7 @@ fn try_to_remove(dir: &Path, id: u64) -> Result<()> {
         return Ok(());
     };
     daemon.kill()?;
-    files::remove_if_there(&daemon.dir)?;
+    disk::remove_or_empty(&daemon.dir)?;
     daemon.remove_logs();
     cluster.pageservers_mut().added.retain(|entry| entry.id != id);
     cluster.save()

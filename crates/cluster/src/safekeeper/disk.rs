@@ -84,18 +84,29 @@ pub fn remove(daemon: &Daemon, entry: &Entry) -> Result<()> {
         } else if dir.exists() {
             progress::line(&format!("{name} had a link to {}, which is left alone: delete it yourself", target.display()));
         }
-    } else if is_mount_point(dir) {
-        if is_own {
-            let entries = fs::read_dir(dir).at("list", dir)?.flatten().filter(|entry| entry.file_name() != "lost+found");
-            entries.map(|entry| entry.path()).try_for_each(|path| files::remove_if_there(&path))?;
-        }
-        // A btrfs subvolume looks like a mount point, and can be removed.
-        if fs::remove_dir(dir).is_err() {
-            progress::line(&format!("{} is a mount point that nothing uses any more: unmount and remove it", dir.display()));
-        }
+    } else if !is_own && is_mount_point(dir) {
+        give_up_mount_point(dir);
         return Ok(());
     }
-    Ok(files::remove_if_there(dir)?)
+    remove_or_empty(dir)
+}
+
+/// Removes a file or a directory, if there is one. A mount point cannot be removed, so it is only emptied.
+pub fn remove_or_empty(path: &Path) -> Result<()> {
+    if path.is_symlink() || !path.is_dir() || !is_mount_point(path) {
+        return Ok(files::remove_if_there(path)?);
+    }
+    let entries = fs::read_dir(path).at("list", path)?.flatten().filter(|entry| entry.file_name() != "lost+found");
+    entries.map(|entry| entry.path()).try_for_each(|path| files::remove_if_there(&path))?;
+    give_up_mount_point(path);
+    Ok(())
+}
+
+fn give_up_mount_point(dir: &Path) {
+    // A btrfs subvolume looks like a mount point, and can be removed.
+    if fs::remove_dir(dir).is_err() {
+        progress::line(&format!("{} is a mount point that nothing uses any more: unmount and remove it", dir.display()));
+    }
 }
 
 /// The links in a copy of a cluster that lead to safekeepers of the original in `from`.

@@ -57,6 +57,21 @@ fn doctor_reports_a_full_read_only_or_unmounted_disk_of_a_safekeeper() {
 }
 
 #[test]
+fn destroy_empties_directories_that_are_mount_points() {
+    let cluster = Cluster::up("destroy-mounts");
+    cluster.must(&["down"]);
+    let dirs = [cluster.nth("safekeeper", 0).data_dir, cluster.nth("pageserver", 0).data_dir, cluster.dir.join("bucket")];
+    let disks = dirs.each_ref().map(|dir| Disk::under(dir, 200));
+    let said = cluster.must_fail(0, &["destroy"]);
+    for (dir, disk) in dirs.iter().zip(&disks) {
+        assert_eq!(said.contains(&format!("{} is a mount point", dir.display())), disk.is_mounted(), "{said}");
+        let left = Vec::from_iter(std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().file_name()));
+        assert!(left.iter().all(|name| name == "lost+found"), "{dir:?} still has {left:?}");
+    }
+    assert!(!cluster.dir.join("cluster.json").exists());
+}
+
+#[test]
 fn safekeepers_without_space_acknowledge_nothing_and_go_on_by_themselves_once_there_is_room() {
     let cluster = cluster("full-safekeeper");
     cluster.must(&["down"]);
