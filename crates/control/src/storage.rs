@@ -76,7 +76,11 @@ pub fn nameless_candidate(api: &Api, tenant: &str) -> HostResult<Option<Unrecove
 
 /// Leaves out the tenant's objects, because it may belong to another organisation.
 pub fn nameless_in_words(tenant: &Unrecovered) -> String {
-    let cause = if tenant.lacks_key { "its encryption key is missing" } else { "its objects in the bucket are damaged" };
+    let cause = match tenant {
+        Unrecovered { lacks_key: true, .. } => "its encryption key is missing",
+        Unrecovered { has_two_histories: true, .. } => "one of its branches has two histories",
+        _ => "its objects in the bucket are damaged",
+    };
     format!(
         "tenant {} is not recovered, because {cause}, and it may have this project's data. `ironpage status` on the server says \
          what to do",

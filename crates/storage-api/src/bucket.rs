@@ -135,22 +135,34 @@ pub struct Unrecovered {
     /// Whether the reason is a key that is not available, and not damage.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_key: bool,
+    /// Whether the reason is a branch with two histories. That reason says itself what to do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_two_histories: bool,
+}
+
+impl Unrecovered {
+    pub fn damaged(id: TenantId, name: String, reasons: Vec<String>) -> Unrecovered {
+        Unrecovered { id, name, reasons, lacks_key: false, has_two_histories: false }
+    }
 }
 
 impl fmt::Display for Unrecovered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Unrecovered { id, name, reasons, lacks_key } = self;
-        write!(f, "tenant '{name}' is not recovered, and nothing of it is deleted: {}. ", reasons.join("; "))?;
+        let Unrecovered { id, name, reasons, lacks_key, has_two_histories } = self;
+        write!(f, "tenant '{name}' is not recovered, and nothing of it is deleted: {}", reasons.join("; "))?;
+        if *has_two_histories {
+            return Ok(());
+        }
         if *lacks_key {
             return write!(
                 f,
-                "That was at the last attempt. Provide the key, and run `ironpage tenant recover {name}`. If the key is gone for good, so is the data: delete \
+                ". That was at the last attempt. Provide the key, and run `ironpage tenant recover {name}`. If the key is gone for good, so is the data: delete \
                  tenants/{id}/ in the bucket, and add --accept-loss"
             );
         }
         write!(
             f,
-            "Put the objects back from a copy and run `ironpage tenant recover {name}`, or add --accept-loss to go on with what is left"
+            ". Put the objects back from a copy and run `ironpage tenant recover {name}`, or add --accept-loss to go on with what is left"
         )
     }
 }

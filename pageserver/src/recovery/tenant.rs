@@ -56,13 +56,16 @@ impl Attempt<'_> {
         let result = self.try_tenant((tenant, placement), newest, (loss, &mut name)).await;
         if let Err(RecoveryError::Timeline(fork @ TimelineError::TwoHistories { .. })) = &result {
             remove_files(&self.config.dir, tenant).await?;
-            return Ok(Err(Unrecovered { id: tenant, name, reasons: vec![fork.to_string()], lacks_key: false }));
+            return Ok(Err(Unrecovered {
+                has_two_histories: true,
+                ..Unrecovered::damaged(tenant, name, vec![fork.to_string()])
+            }));
         }
         match bucket.lacking_key(tenant).filter(|_| placement.is_none() && !matches!(result, Ok(Ok(_)))) {
             None => result,
             Some(why) => {
                 remove_files(&self.config.dir, tenant).await?;
-                Ok(Err(Unrecovered { id: tenant, name, reasons: vec![why], lacks_key: true }))
+                Ok(Err(Unrecovered { lacks_key: true, ..Unrecovered::damaged(tenant, name, vec![why]) }))
             }
         }
     }
@@ -133,7 +136,7 @@ impl Attempt<'_> {
         if !losses.is_empty() && loss == Loss::Refused && !planted("loss-accepted-silently") {
             remove_files(&self.config.dir, tenant).await?;
             let reasons = [std::mem::take(&mut report.damage), losses].concat();
-            return Ok(Err(Unrecovered { id: tenant, name, reasons, lacks_key: false }));
+            return Ok(Err(Unrecovered::damaged(tenant, name, reasons)));
         }
         report.losses.extend(losses);
         report.damage.extend(bundles::fetch(&contents, &recovered.records, &self.config.dir).await?);

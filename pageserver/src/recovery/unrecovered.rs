@@ -14,7 +14,7 @@ pub async fn read_all(data_dir: &Path) -> Result<Vec<Unrecovered>, IoError> {
         let path = dir.join(id.to_string());
         let read = serde_json::from_slice(&fs::read(&path).await?).ok().filter(|read: &Unrecovered| read.id == id);
         let reasons = vec![format!("{} is damaged, so the reasons are not known", path.display())];
-        tenants.push(read.unwrap_or(Unrecovered { id, name: id.to_string(), reasons, lacks_key: false }));
+        tenants.push(read.unwrap_or(Unrecovered::damaged(id, id.to_string(), reasons)));
     }
     Ok(tenants)
 }

@@ -228,7 +228,8 @@ fn a_recovery_does_not_put_the_layers_of_one_history_under_the_wal_of_another() 
     fs::rename(&pageserver, &aside).unwrap();
     let problem = "branch 'main' has two histories";
     assert_says(&cluster.must_fail(1, &UP), problem);
-    assert_says(&cluster.must_fail(1, &["tenant", "recover", "main", "--accept-loss"]), problem);
+    let refusal = cluster.must_fail(1, &["tenant", "recover", "main", "--accept-loss"]);
+    assert!(refusal.contains(problem) && !refusal.contains("add --accept-loss"), "{refusal}");
     cluster.must(&["down"]);
     assert_eq!(histories_in_a_copy_of(&bucket, "fork-layers-old", false), "old");
     take_the_copy();
