@@ -251,9 +251,40 @@ dump_without_owners() {
     on_source "SELECT format('REVOKE ALL ON ROUTINE %s FROM PUBLIC;', oid::regprocedure) FROM $ROUTINES r WHERE NOT has_function_privilege('public', oid, 'EXECUTE')"
 }
 
+# The operators and functions that views, checks and other stored expressions use. Postgres does not record its own.
+USES="(SELECT DISTINCT refclassid, refobjid, format('%s %s uses %s', u.type, u.identity, used.identity) AS line
+    FROM pg_depend d, pg_identify_object(classid, objid, objsubid) u, pg_identify_object(refclassid, refobjid, 0) used
+    WHERE deptype = 'n' AND refclassid = ANY ('{pg_operator,pg_proc}'::regclass[]) AND u.identity || used.identity !~ 'pg_temp'
+    AND classid = ANY ('{pg_attrdef,pg_class,pg_constraint,pg_policy,pg_proc,pg_rewrite,pg_statistic_ext,pg_trigger,pg_type}'::regclass[])
+    AND NOT EXISTS (SELECT FROM (SELECT tableoid, oid FROM pg_constraint WHERE contype <> 'c'
+        UNION ALL SELECT 'pg_class'::regclass, indexrelid FROM pg_index WHERE NOT indisvalid
+        UNION ALL SELECT classid, objid FROM pg_depend WHERE deptype = 'e' OR deptype IN ('a', 'i')
+            AND (refclassid, refobjid) IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'e')
+    ) skipped WHERE (skipped.tableoid, skipped.oid) = (d.classid, d.objid)))"
+
+# JOIN USING, IS DISTINCT FROM, NULLIF and CASE find their operator in the search_path, which a dump empties. So they would compare
+# citext as text. This prints the statement that sets a path with the operators in use, or nothing if there are none.
+operator_path() {
+    on_source "SELECT format('SELECT pg_catalog.set_config(''search_path'', %L, false);', string_agg(DISTINCT oprnamespace::regnamespace::text, ', '))
+        FROM $USES u JOIN pg_operator o ON (o.tableoid, o.oid) = (refclassid, refobjid) HAVING count(*) > 0"
+}
+
+check_uses() {
+    local query="SELECT line FROM $USES u ORDER BY line COLLATE \"C\"" source target
+    source=$(on_source "$query")
+    target=$(on_target "$query")
+    [ "$source" != "$target" ] || return 0
+    say 'These definitions use other operators or functions, so they can give other results on the target:' "$(differences "$source" "$target")"
+    $accepts_differences || fail "the target's definitions are not the source's: create its database anew" \
+        'On the source, create those objects again with ON instead of USING, or with explicit casts. Or pass --accept-differences.'
+}
+
 load_definitions() {
     local load=(psql -d "$TARGET" -Xqw -v ON_ERROR_STOP=1 -o /dev/null -f "$scratch/definitions.sql") errors
-    if $keeps_owners; then dump_definitions; else dump_without_owners; fi >"$scratch/definitions.sql"
+    local empty_path="/^SELECT pg_catalog.set_config('search_path'/"
+    operator_path >"$scratch/path.sql"
+    if $keeps_owners; then dump_definitions; else dump_without_owners; fi |
+        LC_ALL=C sed -e "1,$empty_path {" -e "$empty_path r $scratch/path.sql" -e '}' >"$scratch/definitions.sql"
     errors=$("${load[@]}" --single-transaction 2>&1) && return
     [[ $errors == *max_locks_per_transaction* ]] ||
         fail "the target does not take the source's definitions, and nothing has changed:" "${errors//"psql:$scratch/"/}"
@@ -326,6 +357,7 @@ begin_copy() {
     name_empty_tables
     name_other_rights
     load_definitions
+    [ ! -s "$scratch/path.sql" ] || check_uses
     after_failure='The copy has not begun. Run give-up, and copy into a new database.'
     slot=ironpage_move_$(date +%s)_$RANDOM
     on_source "BEGIN; CREATE SCHEMA ironpage_move; COMMENT ON SCHEMA ironpage_move IS :'slot'; $PUBLISH

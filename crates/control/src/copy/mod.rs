@@ -6,6 +6,7 @@
 
 mod globals;
 mod masks;
+mod operators;
 pub mod rules;
 mod tables;
 
@@ -18,6 +19,7 @@ use crate::{definitions, fault, passwords, postgres_settings, storage};
 use globals::{Globals, Loader};
 use ironpage_control_api::{Data, MaskingRule};
 use masks::Masker;
+use operators::Uses;
 use std::collections::BTreeMap;
 use tables::Transfer;
 
@@ -51,12 +53,15 @@ pub async fn run(app: &App, source: &rows::Branch, target: &rows::Branch, rules:
         let to = Tools { app, branch: target, login: loader.login(database) };
         let load = async {
             tables::drop_column_versions(&from).await?;
-            let schema = from.dump_schema("custom").await?;
+            let uses = Uses::read(&tables::open(app, source, from.login).await?).await?;
+            let mut schema = from.dump_schema("custom").await?;
+            uses.add_search_path(&mut schema);
             to.restore(&schema, "pre-data").await?;
             if let Some(plan) = plans.get(database) {
                 fault::around("the copy of rows", tables::copy(&from, &to, plan, &mut masker)).await?;
             }
             to.restore(&schema, "post-data").await?;
+            uses.check(&tables::open(app, target, to.login).await?).await?;
             tables::refresh_views(&from, &to).await?;
             loader.hand_over(app, target, database, &globals.heir).await
         };

@@ -5,6 +5,7 @@ use ironpage_tests::platform::text;
 use ironpage_tests::{Cluster, Platform, Project, eventually, wait_until};
 use serde_json::{Value, json};
 use std::path::Path;
+use std::time::Instant;
 
 const NONE: Value = Value::Null;
 /// Every original value that must not get out has this in it.
@@ -151,6 +152,32 @@ fn a_schema_only_branch_has_the_schema_roles_and_privileges_of_a_production_data
     let shop = super::proxy::in_database(&empty.uri, "shop");
     assert_eq!(platform.sql(&shop, "select count(*), (select count(*) from audit.ddl) from customers"), "0|0");
     platform.must("DELETE", &format!("{}?purge=true", project.path), &NONE);
+}
+
+/// Stored expressions that cannot name the schema of citext's `=`.
+pub const WITH_CITEXT: &str = r#"create schema "it's \ here"; create extension citext schema "it's \ here";
+    set search_path = public, "it's \ here";
+    create table a(id int primary key, e citext, other citext, is_same bool generated always as (e is not distinct from other) stored);
+    insert into a values (1, 'Ann', 'ann'); create table b(e citext primary key); insert into b values ('ann');
+    create view v as select e, nullif(a.e, other) is null as is_null, case a.e when other then true else false end from a join b using (e)"#;
+pub const OF_CITEXT: [&str; 2] = ["select v.*, is_same from v, a", "Ann|t|t|t"];
+/// The path that the others need would make this join ignore case.
+pub const WITHOUT_PATH: &str = "set search_path = public; create view exact as select e from a join b using (e)";
+
+#[test]
+fn stored_expressions_keep_the_operators_of_extensions_or_the_creation_fails() {
+    let platform = Platform::shared();
+    let project = platform.project("masked-citext");
+    platform.sql(&project.uri, &format!("{WITH_CITEXT}; create materialized view m as table v; create table other(t text)"));
+    set_rules(platform, &project, &[rule("other", "t", "hash")]);
+    platform.sql(&project.uri, WITHOUT_PATH);
+    let error = fails(platform, &project);
+    assert!(error.contains("on public.exact' would differ in its use of"), "{error}");
+
+    platform.sql(&project.uri, "drop view exact");
+    let masked = platform.branch(&project, &json!({ "name": "masked" }));
+    assert_eq!([&project.uri, &masked.uri].map(|uri| platform.sql(uri, OF_CITEXT[0])), [OF_CITEXT[1]; 2]);
+    assert_eq!(platform.sql(&masked.uri, "select count(*) from m"), "1");
 }
 
 #[test]
@@ -332,6 +359,21 @@ fn a_long_load_holds_up_no_other_operation_hides_its_source_and_ends_with_a_dele
     assert_eq!(end_of(platform, &made)["state"], "failed");
     platform.must("POST", "/v1/deleted-projects/shop/undelete", &json!({}));
     assert_eq!((names(platform, &project), &platform.get("/v1/check")["differences"]), (vec!["main".into()], &json!([])));
+}
+
+#[test]
+fn a_long_load_through_neons_api_answers_before_neonctl_gives_up_and_keeps_its_replica() {
+    let platform = Platform::shared();
+    let project = platform.project("masked-replica");
+    slow_to_load(platform, &project, 50);
+    let (path, began) = (project.path.replace("/v1", "/api/v2"), Instant::now());
+    let new = json!({ "branch": { "name": "slow" }, "endpoints": [{ "type": "read_only" }, { "type": "read_write" }] });
+    let (status, made) = platform.caller(&platform.key).call("POST", &format!("{path}/branches"), new);
+    assert!(status == 201 && began.elapsed() < MINUTE && made["operations"][0]["status"] == "running", "{made}");
+    let branch = format!("{}/branches/slow", project.path);
+    let connection = platform.get(&format!("{branch}/connection?endpoint={}", text(&made["endpoints"][1]["id"])));
+    wait_until("the load ends", 3 * MINUTE, || platform.get(&branch)["state"] == "ready");
+    assert_eq!(platform.sql(text(&connection["uri"]), "select count(*), pg_is_in_recovery() from t"), "1|t");
 }
 
 #[test]

@@ -9,7 +9,7 @@ mod crashes;
 mod deleted;
 mod isolation;
 pub mod machines;
-mod masking;
+pub mod masking;
 mod neon;
 mod owner;
 mod proxy;

@@ -1,6 +1,7 @@
 //! Runs the commands of the guide on moving a database, into a project and out again, beside an application that writes.
 
 use super::{read, repository};
+use crate::control::masking::{OF_CITEXT, WITH_CITEXT, WITHOUT_PATH};
 use crate::logical::{LOGICAL, readable_by, subscriber};
 use ironpage_tests::platform::text;
 use ironpage_tests::stock::Stock;
@@ -400,4 +401,17 @@ fn a_private_function_stays_private_on_the_target() {
     let warnings = Move { platform: Platform::shared(), source: &old, target: &new }.run(Step::Copy, "", FOLLOWS);
     assert!(warnings.contains("run with the rights of your role on the target: public.secret()"), "{warnings}");
     assert_eq!(stock.sql_in("new", "select has_function_privilege('public', 'secret()', 'execute')"), "f");
+}
+
+#[test]
+fn stored_expressions_keep_the_operators_of_extensions_or_the_copy_fails() {
+    let (stock, [old, new]) = stock_server("move-citext", "");
+    let moving = Move { platform: Platform::shared(), source: &old, target: &new };
+    stock.sql_in("old", &format!("{WITH_CITEXT}; {WITHOUT_PATH}"));
+    moving.refuses(Step::Copy, r#"target: rule "_RETURN" on public.exact uses"#);
+    stock.sql_in("old", "drop view exact");
+    stock.sql("drop database new");
+    stock.sql("create database new");
+    moving.run(Step::Copy, "", FOLLOWS);
+    assert_eq!(stock.sql_in("new", OF_CITEXT[0]), OF_CITEXT[1]);
 }
