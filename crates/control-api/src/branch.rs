@@ -123,6 +123,10 @@ pub struct NewBranch {
     /// Where its endpoint differs from the project's defaults.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<SettingsChange>,
+    /// The branch also gets one replica for each item, which says where it differs from the project's defaults.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(max_items = 100)]
+    pub replicas: Vec<SettingsChange>,
 }
 
 /// Fields that are left out keep their values.
@@ -179,7 +183,11 @@ pub struct BranchCreated {
     pub branch: Branch,
     /// Null with `no_endpoint`.
     pub endpoint: Option<Endpoint>,
-    /// Null with `no_endpoint`, and if the branch has no role or no database to connect to.
+    /// Those of the request, in its order.
+    #[serde(default)]
+    pub replicas: Vec<Endpoint>,
+    /// To the read-write endpoint, or else to the first replica. Null without both, and if the branch has no role or no database to
+    /// connect to.
     pub connection: Option<Connection>,
     /// For example that the parent follows a server, and lags behind it.
     #[serde(default)]

@@ -13,6 +13,7 @@ use ironpage_control_api::{Failure, Operation};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::time::Instant;
 
 /// A page shows at most so many thousands of items.
 const PAGES_MAX: usize = 10;
@@ -21,7 +22,12 @@ pub struct Api {
     pub router: Router,
     pub peer: Peer,
     pub token: Option<String>,
+    pub deadline: Option<Deadline>,
 }
+
+/// Ends the waits for operations early, because the client gives up soon after it.
+#[derive(Clone, Copy)]
+pub struct Deadline(pub Instant);
 
 pub async fn pass_on(router: Router, request: Request) -> Response {
     let Ok(response) = TowerToHyperService::new(router).call(request).await;
@@ -78,7 +84,7 @@ impl Api {
     }
 
     pub async fn bytes(&self, method: Method, path: &str, body: Value) -> Result<Bytes> {
-        let request = Request::builder().method(method).uri(format!("/v1{path}")).extension(self.peer);
+        let request = Request::builder().method(method).uri(format!("/v1{path}")).extension(self.peer).extension(self.deadline);
         let request = request.header(header::AUTHORIZATION, format!("Bearer {}", self.token.as_deref().unwrap_or_default()));
         let request = request.body(if body.is_null() { Body::empty() } else { body.to_string().into() });
         let request = request.map_err(|error| Error::bad_request(format!("the address cannot be used: {error}")))?;

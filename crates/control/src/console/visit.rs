@@ -119,7 +119,7 @@ impl FromRequest<Router> for Visit {
         let parameters =
             Path::from_request_parts(&mut parts, &()).await.map_err(|_| Error::not_found("there is no such page"))?.0;
         let peer = *parts.extensions.get().ok_or_else(|| Error::internal("the request has no address"))?;
-        let api = Api { router: router.clone(), peer, token: Cookie::Session.read(&parts.headers) };
+        let api = Api { router: router.clone(), peer, token: Cookie::Session.read(&parts.headers), deadline: None };
         let (path, query) = (parts.uri.path().into(), Fields::parse(parts.uri.query().unwrap_or_default().as_bytes()));
         let mut visit = Visit { api, headers: parts.headers, path, parameters, query, form: Fields::default() };
         if parts.method == Method::POST {

@@ -10,6 +10,7 @@ use crate::store::{Session, rows};
 use crate::usage::quota;
 use crate::{deleted, imports, names, storage, values};
 use axum::Json;
+use ironpage_agent_wire::View;
 use ironpage_control_api::*;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -47,21 +48,25 @@ pub async fn create_branch(call: Call) -> Changed<BranchCreated> {
     let (status, operation) = call.change(prepare_creation(&call)).await?;
     let (app, db) = (&call.app, call.app.db().await?);
     let (project, branch) = (db.project(&operation.project_id).await?, db.branch_by_id(operation.branch_id()?).await?);
-    let endpoint = match &operation.endpoint_id {
-        Some(id) => found(db.endpoint_by_id(id).await)?,
+    let mut created = db.endpoints_below(&project.id, std::slice::from_ref(&branch.id)).await?;
+    drop(db);
+    created.retain(|row| operation.creates.contains(&row.id));
+    created.sort_by_key(|row| row.sequence);
+    let connection = match created.first() {
+        Some(row) => connection::if_any(&call, &project, &branch, row).await?,
         None => None,
     };
-    drop(db);
-    let (connection, endpoint) = match endpoint {
-        Some(row) => (connection::if_any(&call, &project, &branch, &row).await?, Some(endpoints::shown(app, row).await)),
-        None => (None, None),
-    };
+    let (mut endpoint, mut replicas) = (None, Vec::new());
+    for row in created {
+        match row.moment {
+            None => endpoint = Some(endpoints::shown(app, row).await),
+            Some(_) => replicas.push(endpoints::shown(app, row).await),
+        }
+    }
     let new: NewBranch = call.body()?;
     let warnings = if new.at_lsn.is_none() && new.at_time.is_none() { imports::warnings(app, &branch).await } else { Vec::new() };
-    Ok((
-        status,
-        Json(BranchCreated { branch: shown(app, branch).await, endpoint, connection, warnings, operation: operation.shown() }),
-    ))
+    let branch = shown(app, branch).await;
+    Ok((status, Json(BranchCreated { branch, endpoint, replicas, connection, warnings, operation: operation.shown() })))
 }
 
 async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
@@ -77,6 +82,9 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     }
     if new.no_endpoint == Some(true) && new.endpoint.is_some() {
         return Err(Error::invalid("give either no_endpoint or endpoint, not both"));
+    }
+    if new.no_endpoint == Some(true) && !keeps_passwords && !new.replicas.is_empty() {
+        return Err(Error::invalid("only a read-write endpoint can set new passwords, so replicas need one, or keep_passwords"));
     }
     let db = call.app.db().await?;
     let project = db.project(call.named("project")).await?;
@@ -109,9 +117,16 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
         db.insert_endpoint(endpoint_id, &id, None, &call.changed_settings(&project.endpoint_defaults, new.endpoint.as_ref())?)
             .await?;
     }
+    let mut replicas = Vec::new();
+    for change in &new.replicas {
+        let (replica_id, settings) = (names::new_id("ep")?, call.changed_settings(&project.endpoint_defaults, Some(change))?);
+        db.insert_endpoint(&replica_id, &id, Some(View::Head), &settings).await?;
+        replicas.push(replica_id);
+    }
     let branch = db.branch_by_id(&id).await?;
     if data != Data::All {
-        let plan = masking::plan_copy(call, &db, &branch, at, (data, rules)).await?;
+        let mut plan = masking::plan_copy(call, &db, &branch, at, (data, rules)).await?;
+        plan.creates.extend(replicas);
         return Ok((db, plan));
     }
     // The answer needs the passwords now. The step adds those of roles that earlier operations have yet to create.
@@ -119,8 +134,10 @@ async fn prepare_creation(call: &Call) -> Result<(Session, Plan)> {
     let mut steps = vec![Step::Define, Step::CreateBranch { parent_id: parent.id, at }, Step::InheritPasswords];
     steps.extend(Step::adoption(&branch));
     steps.extend((!keeps_passwords).then_some(Step::ApplyPasswords { replace: Replace::All }));
+    steps.extend((endpoint_id.is_none() && !replicas.is_empty()).then_some(Step::CheckMoment));
     steps.push(Step::Open);
-    let creates = [Some(id.clone()), endpoint_id.clone()].into_iter().flatten().collect();
+    let endpoints = Vec::from_iter(endpoint_id.into_iter().chain(replicas));
+    let (endpoint_id, creates) = (endpoints.first().cloned(), [vec![id.clone()], endpoints].concat());
     Ok((db, Plan { creates, holds: vec![id], endpoint_id, ..Plan::on_branch(OperationKind::CreateBranch, &branch, steps) }))
 }
 

@@ -5,6 +5,7 @@ use super::audit::Remarks;
 use super::{document, validation};
 use crate::accounts::{Caller, Credential, secrets};
 use crate::app::App;
+use crate::client::Deadline;
 use crate::error::{Error, Result, quoted};
 use crate::operation::{self, Idempotency, Plan};
 use crate::store::{Session, rows};
@@ -61,6 +62,7 @@ pub struct Input {
     pub body: Value,
     idempotency: Option<Idempotency>,
     wants_reasons: bool,
+    deadline: Option<Deadline>,
 }
 
 impl Input {
@@ -91,7 +93,7 @@ impl Input {
         let idempotency = idempotency.transpose()?;
         let preferences = parts.headers.get_all("prefer").into_iter().flat_map(|value| value.to_str());
         let wants_reasons = preferences.flat_map(|list| list.split(',')).any(|it| it.trim() == PREFER_REASONS);
-        Ok(Input { path, query, body, idempotency, wants_reasons })
+        Ok(Input { path, query, body, idempotency, wants_reasons, deadline: parts.extensions.get().copied().flatten() })
     }
 
     /// The operation of the request that this one repeats.
@@ -246,13 +248,14 @@ impl Call {
         plan.submit(db, self.input.idempotency.as_ref()).await
     }
 
-    /// Returns the operation when it has ended, or after [`WAIT_MAX`]. A client that asks for it also hears of retries.
+    /// Returns the operation when it has ended, or after [`WAIT_MAX`] or the deadline. A client that asks for it also hears of retries.
     pub async fn wait_for(&self, id: &str) -> Result<operation::Row> {
         let (mut ended, began) = (self.app.ended.subscribe(), Instant::now());
         loop {
             let operation = self.app.db().await?.operation(id).await?;
             let has_reason = self.input.wants_reasons && operation.state == OperationState::Running && operation.error.is_some();
-            if operation.state.has_ended() || began.elapsed() >= if has_reason { QUIET_TIME } else { WAIT_MAX } {
+            let is_late = self.input.deadline.is_some_and(|Deadline(deadline)| Instant::now() >= deadline);
+            if operation.state.has_ended() || is_late || began.elapsed() >= if has_reason { QUIET_TIME } else { WAIT_MAX } {
                 return Ok(operation);
             }
             let _ = timeout(Duration::from_secs(1), async { while ended.recv().await.is_ok_and(|other| other != id) {} }).await;

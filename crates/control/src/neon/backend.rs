@@ -69,7 +69,7 @@ impl Backend {
         self.api.list_all(&format!("{}/databases", path_of(branch)), "databases").await
     }
 
-    /// Waits for the operation, so that a client which does not poll it still hears of a failure. After a minute it may still run.
+    /// Waits for the operation, so that a client which does not poll it still hears of a failure. After the deadline it may still run.
     pub async fn change<T: DeserializeOwned>(&self, method: Method, path: &str, body: impl Serialize) -> Result<T> {
         self.api.change(method, path, serde_json::to_value(body)?).await
     }

@@ -55,13 +55,14 @@ pub async fn create(mut request: Request) -> Answer {
     let parent_id = request.take_text("branch.parent_id")?.map(|id| ids::branch(&id));
     let mut new = NewBranch {
         name: request.take_text("branch.name")?.map_or_else(|| names::new_id("branch"), Ok)?,
-        at_lsn: request.take_text("branch.parent_lsn")?,
-        at_time: request.take_text("branch.parent_timestamp")?,
+        at_lsn: request.take_point("branch.parent_lsn")?,
+        at_time: request.take_point("branch.parent_timestamp")?,
         expires_at: request.take_text("branch.expires_at")?,
         protected: request.take("branch.protected")?,
         data,
         no_endpoint: Some(writers.is_empty()),
         endpoint: writers.pop(),
+        replicas,
         ..NewBranch::default()
     };
     let backend = request.finish()?;
@@ -69,14 +70,14 @@ pub async fn create(mut request: Request) -> Answer {
     // As on Neon, only the children of protected branches get new passwords. A backup may be that of a protected branch.
     let is_copy = data.is_some() || parent.has_masking_rules;
     let keeps_passwords = !parent.protected && parent.backup_of.is_none() && !is_copy;
-    if new.endpoint.is_none() && (is_copy || !keeps_passwords && !replicas.is_empty()) {
-        let why = if is_copy { "is loaded" } else { "gets new passwords" };
+    if new.endpoint.is_none() && (is_copy || !keeps_passwords && !new.replicas.is_empty()) {
+        let why = if is_copy { "is masked or schema-only" } else { "gets new passwords" };
         return Err(Error::invalid(format!("this branch {why}, and needs a read_write endpoint for that")).into());
     }
     (new.keep_passwords, new.parent) = (Some(keeps_passwords), Some(parent.id));
     let first: BranchCreated = backend.change(Method::POST, &backend.in_project("/branches"), new).await?;
     let branch = first.branch.clone();
-    let answer = complete(&backend, first, replicas).await;
+    let answer = describe(&backend, first).await;
     if answer.is_err() {
         // The client will try again with the same name. If this fails too, the first error says more.
         let _ = backend.change::<Deleted>(Method::DELETE, &path_of(&branch), ()).await;
@@ -84,17 +85,11 @@ pub async fn create(mut request: Request) -> Answer {
     answer
 }
 
-/// Adds the replicas to a new branch, and describes it.
-async fn complete(backend: &Backend, first: BranchCreated, replicas: Vec<SettingsChange>) -> Answer {
-    let BranchCreated { branch, endpoint, mut connection, operation, .. } = first;
-    let (mut endpoints, mut operations) = (Vec::from_iter(endpoint), vec![operation]);
-    for settings in replicas {
-        let new = NewEndpoint { kind: Some(EndpointKind::Replica), settings: Some(settings), ..NewEndpoint::default() };
-        let added: EndpointCreated = backend.change(Method::POST, &format!("{}/endpoints", path_of(&branch)), new).await?;
-        connection = connection.or(added.connection);
-        endpoints.push(added.endpoint);
-        operations.push(added.operation);
-    }
+async fn describe(
+    backend: &Backend,
+    BranchCreated { branch, endpoint, replicas, connection, operation, .. }: BranchCreated,
+) -> Answer {
+    let endpoints = Vec::from_iter(endpoint.into_iter().chain(replicas));
     let (roles, databases) = match branch.state {
         BranchState::Creating => Default::default(),
         _ => (backend.roles(&branch).await?, backend.databases(&branch).await?),
@@ -106,7 +101,7 @@ async fn complete(backend: &Backend, first: BranchCreated, replicas: Vec<Setting
         "roles": Vec::from_iter(roles.iter().map(|role| shown::role(&branch, &role.name, None))),
         "databases": Vec::from_iter(databases.iter().map(|database| shown::database(&branch, database))),
         "connection_uris": (!uris.is_empty()).then_some(uris),
-        "operations": shown::operations(&operations),
+        "operations": shown::operations(&[operation]),
     }))
 }
 

@@ -12,8 +12,8 @@ use serde_json::json;
 pub async fn restore(mut request: Request) -> Answer {
     let source = ids::branch(&request.require::<String>("source_branch_id")?);
     let restore = Restore {
-        at_lsn: request.take_text("source_lsn")?,
-        at_time: request.take_text("source_timestamp")?,
+        at_lsn: request.take_point("source_lsn")?,
+        at_time: request.take_point("source_timestamp")?,
         backup_name: request.take_text("preserve_under_name")?,
         confirm: None,
     };

@@ -3,7 +3,7 @@
 use super::backend::Backend;
 use super::failure::Failure;
 use super::{Result, Shared, ids};
-use crate::client::{Api, escaped};
+use crate::client::{Api, Deadline, escaped};
 use crate::error::{Error, quoted};
 use crate::http::read_body;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query};
@@ -12,7 +12,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::str::FromStr;
+use std::time::Duration;
+use tokio::time::Instant;
 
+/// For all operations of one request. neonctl gives up after 60 seconds, and would then report a change that goes on as failed.
+const WAIT_MAX: Duration = Duration::from_secs(45);
 /// Replacements of unsupported fields, by a part of their names.
 const INSTEAD: [(&str, &str); 4] = [
     ("enable_logical_replication", ". Run `ironpage setting set wal_level=logical` for each branch that needs it"),
@@ -53,7 +57,8 @@ impl FromRequest<Shared> for Request {
         let peer = *parts.extensions.get().ok_or_else(|| Error::internal("the request has no client address"))?;
         let token = parts.headers.get(header::AUTHORIZATION).map(|value| ironpage_auth::token::of_header(value.as_bytes()));
         let token = token.map(|token| String::from_utf8_lossy(token).into());
-        Ok(Request { path, query, fields, api: Api { router: shared.api.clone(), peer, token }, shared: shared.clone() })
+        let api = Api { router: shared.api.clone(), peer, token, deadline: Some(Deadline(Instant::now() + WAIT_MAX)) };
+        Ok(Request { path, query, fields, api, shared: shared.clone() })
     }
 }
 
@@ -86,6 +91,16 @@ impl Request {
     /// Takes a text, which counts as missing if it is empty.
     pub fn take_text(&mut self, place: &str) -> Result<Option<String>> {
         Ok(self.take::<String>(place)?.filter(|text| !text.is_empty()))
+    }
+
+    /// Takes an LSN or a time. An empty one may come from a variable that is not set, and must not stand for the present.
+    pub fn take_point(&mut self, place: &str) -> Result<Option<String>> {
+        match self.take::<String>(place)? {
+            Some(text) if text.is_empty() => {
+                Err(Error::invalid(format!("{place} is empty. Give a value, or leave it out")).into())
+            }
+            point => Ok(point),
+        }
     }
 
     /// Takes a list of objects, and returns their places.

@@ -65,6 +65,7 @@ fn it_refuses_unsupported_fields_by_name_and_changes_nothing() {
         (&create, json!({ "branch": { "name": "b", "colour": 1 } }), "'branch.colour'"),
         (&create, json!({ "branch": { "name": 5 } }), "branch.name cannot be used"),
         (&create, json!({ "branch": { "archived": true } }), "branch.archived only as false"),
+        (&create, json!({ "branch": { "parent_lsn": "" } }), "branch.parent_lsn is empty"),
         (&create, json!({ "annotation_value": { "ref": "x" } }), "'annotation_value.ref'"),
         (&create, json!({ "endpoints": [writer, writer] }), "at most one"),
         (&create, json!({ "endpoints": [{}] }), "needs endpoints[0].type"),
@@ -85,6 +86,17 @@ fn it_refuses_unsupported_fields_by_name_and_changes_nothing() {
     is_refused(&caller, &format!("PUT {path}"), NONE, (405, "does not support"));
     assert_eq!(caller.get(&format!("{path}/branches/count"))["count"], 1);
     assert_eq!(caller.get(&path)["project"]["name"], "shop");
+}
+
+#[test]
+fn a_branch_with_only_a_replica_is_made_by_one_operation() {
+    let platform = Platform::shared();
+    let caller = platform.person(&platform.organisation("neon-replica"), "replica@neon.test", "admin");
+    let [path, _, uri] = project(&caller);
+    platform.sql(&uri, "create table t as select 7 as n");
+    let made = caller.must("POST", &format!("{path}/branches"), json!({ "endpoints": [{ "type": "read_only" }] }));
+    assert!(made["operations"][1].is_null() && made["endpoints"][0]["type"] == "read_only", "{made}");
+    assert_eq!(platform.sql(text(&made["connection_uris"][0]["connection_uri"]), "select n, pg_is_in_recovery() from t"), "7|t");
 }
 
 #[test]
