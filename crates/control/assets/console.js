@@ -9,7 +9,9 @@ for (const time of all("time")) {
   time.textContent = new Date(time.dateTime).toLocaleString("sv-SE");
 }
 for (const zone of all("[data-zone]")) zone.textContent = Intl.DateTimeFormat().resolvedOptions().timeZone;
-document.addEventListener("formdata", ({ formData }) => {
+document.addEventListener("formdata", ({ formData, target }) => {
+  // The server carries out a form only once, even if the browser sends it again.
+  if (target.method === "post") formData.set("once", crypto.randomUUID());
   if (formData.get("time")) formData.set("offset", -new Date(formData.get("time")).getTimezoneOffset());
 });
 

@@ -15,13 +15,36 @@
       return null;
     }
   };
+  // Signing out in another tab removes the mark, and this tab then keeps nothing until the server knows its session again.
+  const MARK = "signed-in";
   const save = (name, value) => {
     try {
-      localStorage.setItem(stored(name), JSON.stringify(value));
+      if (name === MARK || load(MARK)) localStorage.setItem(stored(name), JSON.stringify(value));
     } catch {
       outcome.textContent = "The browser has no room to keep the text and the history.";
     }
   };
+
+  save(MARK, true);
+
+  // A kept text must not run in another database, or as another role. If the choice is gone, the server refuses it.
+  const choices = [form.elements.role, form.elements.database];
+  const chosen = () => choices.map((select) => select.value);
+  const choose = (values) => {
+    choices.forEach((select, index) => {
+      const value = values[index];
+      if (![...select.options].some((option) => option.value === value)) select.add(new Option(value, value));
+      select.value = value;
+    });
+    choices[0].closest("details").open ||= values.some(Boolean);
+  };
+  choose((area.value ? null : load("choices")) ?? chosen());
+  // Tabs share the storage, so the text and the choices are only saved together.
+  const saveText = () => {
+    save("text", view.state.doc.toString());
+    save("choices", chosen());
+  };
+  form.addEventListener("change", saveText);
 
   const fields = (action) => new URLSearchParams({ ...Object.fromEntries(new FormData(form)), do: action });
 
@@ -85,7 +108,7 @@
       EditorView.lineWrapping,
       EditorView.domEventHandlers({ beforeinput: replaceSelection }),
       EditorView.contentAttributes.of({ "aria-label": "Statements", tabindex: "0" }),
-      EditorView.updateListener.of((update) => update.docChanged && save("text", update.state.doc.toString())),
+      EditorView.updateListener.of((update) => update.docChanged && saveText()),
       EditorView.theme({
         "&": { maxHeight: "60vh", fontSize: ".875rem" },
         "&.cm-focused": { outline: "none" },
@@ -102,14 +125,14 @@
   view.focus();
 
   const showHistory = () => {
-    const item = ({ sql, at }) => {
+    const item = ({ sql, at, login = [] }) => {
       const [entry, button, time] = ["li", "button", "small"].map((name) => document.createElement(name));
       Object.assign(button, { type: "button", className: "plain", textContent: sql.length > 200 ? `${sql.slice(0, 200)}…` : sql });
       button.addEventListener("click", () => {
         view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert: sql } });
         view.focus();
       });
-      time.textContent = new Date(at).toLocaleString("sv-SE");
+      time.textContent = [new Date(at).toLocaleString("sv-SE"), ...login].filter(Boolean).join(" · ");
       entry.append(button, time);
       return entry;
     };
@@ -134,7 +157,7 @@
     cancel.hidden = false;
     outcome.textContent = "Running…";
     document.getElementById("results").replaceChildren();
-    save("history", [{ sql, at: Date.now() }, ...(load("history") ?? []).filter((it) => it.sql !== sql)].slice(0, HISTORY_MAX));
+    save("history", [{ sql, at: Date.now(), login: chosen() }, ...(load("history") ?? []).filter((it) => it.sql !== sql)].slice(0, HISTORY_MAX));
     showHistory();
   });
   // The server cancels a statement when its client hangs up.
@@ -147,6 +170,7 @@
     const page = request.response;
     const results = page?.getElementById("results");
     if (results) {
+      save(MARK, true);
       outcome.textContent = page.getElementById("outcome").textContent;
       results.querySelectorAll("[data-export]").forEach((button) => (button.hidden = false));
       document.getElementById("results").replaceWith(results);

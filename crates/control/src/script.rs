@@ -79,7 +79,11 @@ pub async fn run(app: &App, organisation_id: &str, login: Login, sql: &str) -> R
             None
         }
         Ok(Err(error)) => Some(error.as_db_error().map_or_else(|| broken(&error), of_postgres)),
-        Err(_) => Some(own_error("57014", "the script was cancelled after 60 seconds", "Use psql for longer work.")),
+        Err(_) => Some(own_error(
+            "57014",
+            "the script was cancelled after 60 seconds. A commit that had begun may still succeed, so check before you run it again",
+            "Use psql for longer work.",
+        )),
     };
     let _ = agent.used(&login.endpoint, Duration::ZERO).await;
     Ok(ScriptResult { results: collected.finish(&mut notices), error, notices, milliseconds })
@@ -211,7 +215,8 @@ fn broken(error: &tokio_postgres::Error) -> SqlError {
     own_error(
         "08006",
         &message,
-        "This happens after 32 MiB of results, and with COPY from STDIN or to STDOUT. Add a LIMIT, or use psql.",
+        "The endpoint may have stopped. This also happens after 32 MiB of results, and with COPY from STDIN or to STDOUT: add a LIMIT, \
+         or use psql.",
     )
 }
 

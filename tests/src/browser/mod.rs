@@ -91,7 +91,9 @@ impl Browser {
     #[track_caller]
     pub fn choose(&mut self, label: &str, value: &str) {
         self.reach(label);
-        assert_eq!(self.eval(&format!("(it => (it.value = {}, it.value))({FIND}({}))", json!(value), json!(label))), value);
+        let set =
+            format!("it => (it.value = {}, it.dispatchEvent(new Event('change', {{ bubbles: true }})), it.value)", json!(value));
+        assert_eq!(self.eval(&format!("({set})({FIND}({}))", json!(label))), value);
     }
 
     /// `modifiers` has 2 for Ctrl.

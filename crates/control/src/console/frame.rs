@@ -5,6 +5,7 @@ use super::field::Field;
 use super::visit::Fields;
 use super::{assets, text};
 use crate::error::Error;
+use crate::names;
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
@@ -63,6 +64,11 @@ impl Frame {
     /// A field of the form whose `do` is `action`.
     pub fn field(&self, action: &'static str, name: &'static str, label: &'static str) -> Field {
         Field::new(action, name, label, self.was_sent(action).then_some(&self.typed))
+    }
+
+    /// The value of the field `once`. Without one, the form still works.
+    pub fn once(&self) -> String {
+        names::new_id("form").unwrap_or_default()
     }
 
     pub fn was_sent(&self, action: &str) -> bool {

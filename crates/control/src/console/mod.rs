@@ -8,6 +8,7 @@ mod chart;
 mod cookie;
 mod field;
 mod frame;
+mod once;
 mod pages;
 mod plan;
 mod snippets;

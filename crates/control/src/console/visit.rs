@@ -128,6 +128,7 @@ impl FromRequest<Router> for Visit {
                 tokio::time::timeout(FORM_TIME, axum::body::to_bytes(body, FORM_BYTES_MAX)).await.ok().and_then(|read| read.ok());
             visit.form =
                 Fields::parse(&read.ok_or_else(|| Error::new(Code::TooLarge, "the form is too large, or came too slowly"))?);
+            visit.form.given("once").map(super::once::admit).transpose()?;
         }
         Ok(visit)
     }

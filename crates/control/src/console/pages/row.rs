@@ -8,19 +8,12 @@ use crate::console::visit::{Done, Fields, Visit, unknown_form};
 use crate::error::{Error, Result};
 use askama::Template;
 use postgres_protocol::escape::{escape_identifier as name_of, escape_literal};
-use serde::Deserialize;
 
 /// The query's `row` for a row that does not exist yet. Otherwise that has the values of the primary key, as JSON.
 pub const NEW: &str = "new";
 const EDITED_CHARACTERS_MAX: usize = 10_000;
-/// It changes with each update of the row.
-const VERSION: &str = "t.tableoid || ' ' || t.xmin";
-
-#[derive(Deserialize)]
-struct Stored {
-    version: String,
-    values: Vec<Option<String>>,
-}
+/// It changes with each update of the row. It has the values too, because transaction ids repeat after a reset or a restore.
+const VERSION: &str = "t.tableoid || ' ' || t.xmin || ' ' || pg_catalog.hashtextextended(ROW(t.*)::text, 0)";
 
 /// The controls for one column.
 struct Input<'a> {
@@ -52,7 +45,8 @@ pub async fn row(visit: &Visit, mut f: Frame, database: &Database<'_>, table: &T
         let (statement, said) = statement(table, condition.as_deref(), &visit.form)?;
         match database.change(statement).await?.row_count {
             0 if condition.is_some() => Err(Error::conflict(
-                "somebody has changed or deleted the row meanwhile, so open it again. Or a policy or a trigger has prevented this",
+                "somebody has changed or deleted the row meanwhile, so open it again. Or a policy or a trigger has prevented this; \
+                 what a trigger has done instead is committed",
             )),
             0 => Err(Error::conflict("Postgres counts no new row, so a trigger or a rule has dropped it or put it elsewhere")),
             _ => Ok(Done::saying(said).at(back.clone())),
@@ -62,14 +56,9 @@ pub async fn row(visit: &Visit, mut f: Frame, database: &Database<'_>, table: &T
 
     let (mut version, mut values) = (None, vec![Some(String::new()); table.columns.len()]);
     if let Some(condition) = &condition {
-        let all = table.columns.iter().map(|column| format!("left({}::text, {})", column.in_sql(), EDITED_CHARACTERS_MAX + 1));
-        let row = format!("'version', {VERSION}, 'values', ARRAY[{}]", Vec::from_iter(all).join(", "));
-        let found = database
-            .read(&format!("SELECT pg_catalog.json_build_object({row}) FROM {} t WHERE {condition} LIMIT 2", table.name))
-            .await?;
-        let [stored]: [Stored; 1] =
-            found.try_into().map_err(|_| Error::not_found("the table has no single row with this key"))?;
-        (version, values) = (Some(stored.version), stored.values);
+        // The form's error says more, such as that the change may have committed.
+        let (found, all) = read(database, table, condition).await.map_err(|error| f.problem.clone().unwrap_or(error))?;
+        (version, values) = (Some(found), all);
     }
     let mut inputs = Vec::from_iter(table.columns.iter().zip(values).map(|(column, value)| Input::of(column, value)));
     // After a failure, the form is still about the state that it was opened with.
@@ -82,6 +71,20 @@ pub async fn row(visit: &Visit, mut f: Frame, database: &Database<'_>, table: &T
         }
     }
     f.show(Shown { f: &f, table, back: &back, version, inputs })
+}
+
+/// Returns the row's version and its values. The version is read first, and with the settings that a change will have.
+async fn read(database: &Database<'_>, table: &Table, condition: &str) -> Result<(String, Vec<Option<String>>)> {
+    let from = format!("FROM {} t WHERE {condition} LIMIT 2", table.name);
+    let versions = database.change(format!("SET TRANSACTION READ ONLY; SELECT {VERSION} {from}")).await?.rows.concat();
+    let all = table.columns.iter().map(|column| format!("left({}::text, {})", column.in_sql(), EDITED_CHARACTERS_MAX + 1));
+    let rows = database.read(&format!("SELECT pg_catalog.to_json(ARRAY[{}]) {from}", Vec::from_iter(all).join(", "))).await?;
+    match (&versions[..], <[_; 1]>::try_from(rows)) {
+        ([Some(version)], Ok([values])) => Ok((version.clone(), values)),
+        _ => Err(Error::not_found(
+            "the table has no single row with this key. If other tables inherit from it, open the row there",
+        )),
+    }
 }
 
 fn condition(table: &Table, key: &str) -> Result<String> {

@@ -63,3 +63,23 @@ fn the_page_of_a_followed_branch_offers_neither_sql_nor_a_restore() {
         platform.must("DELETE", &format!("/v1{project}"), &Value::Null);
     }
 }
+
+#[test]
+fn a_form_that_the_browser_sends_again_runs_once() {
+    let platform = Platform::shared();
+    let organisation = platform.organisation("twice");
+    let cookie = session_cookie(&platform.person(&organisation, "ada@twice.test", "owner").token);
+    let project = platform.project_from(&json!({ "name": "shop", "organisation": "twice" }));
+    platform.sql(&project.uri, "create table t(id serial primary key)");
+    let headers = [("Cookie", cookie.as_str()), ("Sec-Fetch-Site", "same-origin")];
+    for (page, form, status) in
+        [("sql", "do=run&sql=insert+into+t+default+values", 200), ("tables?schema=public&table=t&row=new", "do=save", 303)]
+    {
+        let path = format!("{}/{page}", &project.branch_path[3..]);
+        let shown = platform.request("GET", &path, &headers, "").body;
+        let token = shown.split(r#"name="once" value=""#).nth(1).unwrap().split('"').next().unwrap();
+        let [first, second] = [(); 2].map(|()| platform.request("POST", &path, &headers, &format!("{form}&once={token}")));
+        assert!(first.status == status && second.status == 409 && second.body.contains("arrived twice"), "{first:?} {second:?}");
+    }
+    assert_eq!(platform.sql(&project.uri, "select count(*) from t"), "2");
+}

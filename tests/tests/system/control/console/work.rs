@@ -42,6 +42,8 @@ fn the_editor_completes_explains_exports_and_keeps_its_text_and_history() {
     }
     browser.key("Escape", 27, 0);
 
+    let tokens = "new Set([1, 2].map(() => new FormData(document.getElementById('editor')).get('once'))).size";
+    assert_eq!(browser.eval(tokens), 2, "each run has a token of its own");
     run(&mut browser, r#"select '=1+1' as "a""b", null as n, -5 as m, e'x\r\n' as t"#);
     browser.eval("URL.createObjectURL = blob => (window.exported = blob, '#'); HTMLAnchorElement.prototype.click = () => {}");
     browser.press("Export as CSV");
@@ -67,6 +69,19 @@ fn the_editor_completes_explains_exports_and_keeps_its_text_and_history() {
     browser.press("History");
     browser.press("select count(*) from orders;");
     assert_eq!(part(&mut browser, ".cm-content"), "select count(*) from orders;");
+
+    platform.must("POST", &format!("{}/databases", project.branch_path), &json!({ "name": "other" }));
+    browser.go("SQL");
+    browser.press("Role and database");
+    browser.choose("Database", "other");
+    browser.go("Overview");
+    browser.go("SQL");
+    assert!(run(&mut browser, "select 'in ' || current_database()").contains("in other"));
+    // This is what a sign-out in another tab does.
+    browser.eval("localStorage.clear()");
+    browser.fill("Statements", "select 'secret'");
+    assert_eq!(browser.eval("localStorage.length"), 0);
+    browser.go("SQL");
     browser.go("Sign out");
     assert_eq!(browser.eval("localStorage.length"), 0);
     finish(platform, &browser, &problems);
@@ -159,6 +174,33 @@ fn the_table_browser_shows_each_row_once_and_edits_the_chosen_one_whatever_the_k
     browser.go("Add a row");
     browser.go("Save the row");
     browser.shows("counts no new row");
+}
+
+#[test]
+fn a_form_from_before_a_restore_leaves_another_row_with_its_key_and_its_transaction_id_alone() {
+    let (platform, project, mut browser) = begin("old-form", Hands::Mouse);
+    let sql = |statement: &str| platform.sql(&project.uri, statement);
+    sql("create table orders(id int primary key, t text)");
+    let restore = json!({ "at_lsn": sql("select pg_current_wal_lsn()") });
+    // Background work may take transaction ids, so both rows get one that is far enough ahead.
+    let id = sql("select txid_current() + 100");
+    let insert = |who: &str| {
+        let skip = format!(
+            "do $$ begin while txid_current() < {id} loop commit; end loop; insert into orders values (1, '{who}'); end $$"
+        );
+        sql(&skip);
+        sql("select xmin from orders")
+    };
+    let first = insert("test");
+    for link in ["Tables", "orders", "Edit row 1"] {
+        browser.go(link);
+    }
+    platform.must("POST", &format!("{}/restore", project.branch_path), &restore);
+    assert_eq!(insert("real"), first);
+    browser.press("Yes, delete it");
+    browser.go("Delete the row");
+    browser.shows("changed or deleted the row meanwhile");
+    assert_eq!(sql("select t from orders"), "real");
 }
 
 #[test]
