@@ -64,7 +64,7 @@ pub fn destroy(cluster: &Cluster) -> Result<()> {
     // Remove `cluster.json` last: without it, an interrupted `destroy` could not be repeated.
     ours.extend([SPARE_FILE, SETTINGS_FILE, LOCK_FILE].map(|name| cluster.dir.join(name)));
     for path in ours {
-        disk::remove_or_empty(&path)?;
+        daemons::directory::remove_or_empty(&path)?;
     }
     match fs::remove_dir(&cluster.dir) {
         Ok(()) => progress::line(&format!("{} is gone", cluster.dir.display())),

@@ -1,6 +1,9 @@
-//! A daemon's directory: which disk it is on, and whether a safekeeper has lost it.
+//! A daemon's directory: which disk it is on, how it is removed, and whether a safekeeper has lost it.
 
+use crate::error::Result;
 use ironpage_endpoint::api::Member;
+use ironpage_endpoint::error::AtPath;
+use ironpage_endpoint::{files, progress};
 use ironpage_layout::TenantId;
 use std::fs;
 use std::io::ErrorKind;
@@ -16,6 +19,29 @@ const REASON_CHARS_MAX: usize = 1000;
 /// The file system on which a directory is, or would be created.
 pub fn file_system(dir: &Path) -> Option<u64> {
     dir.ancestors().find_map(|dir| dir.metadata().ok()).map(|metadata| metadata.dev())
+}
+
+pub fn is_mount_point(dir: &Path) -> bool {
+    let device = |path: &Path| fs::symlink_metadata(path).ok().map(|metadata| metadata.dev());
+    device(dir).zip(dir.parent().and_then(device)).is_some_and(|(own, parent)| own != parent)
+}
+
+/// Removes a file or a directory, if there is one. A mount point cannot be removed, so it is only emptied.
+pub fn remove_or_empty(path: &Path) -> Result<()> {
+    if path.is_symlink() || !path.is_dir() || !is_mount_point(path) {
+        return Ok(files::remove_if_there(path)?);
+    }
+    let entries = fs::read_dir(path).at("list", path)?.flatten().filter(|entry| entry.file_name() != "lost+found");
+    entries.map(|entry| entry.path()).try_for_each(|path| files::remove_if_there(&path))?;
+    give_up_mount_point(path);
+    Ok(())
+}
+
+pub fn give_up_mount_point(dir: &Path) {
+    // A btrfs subvolume looks like a mount point, and can be removed.
+    if fs::remove_dir(dir).is_err() {
+        progress::line(&format!("{} is a mount point that nothing uses any more: unmount and remove it", dir.display()));
+    }
 }
 
 /// Why a safekeeper cannot run on its directory.

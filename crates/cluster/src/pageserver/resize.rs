@@ -4,7 +4,6 @@ use super::{AWAY_MAX, list, wait_until_listed};
 use crate::cluster::Cluster;
 use crate::daemons::{self, ANSWER_TIMEOUT, Daemon, State, launch};
 use crate::error::{Error, Result};
-use crate::safekeeper::disk;
 use crate::settings::pageservers::{self, Entry};
 use ironpage_agent::machine::registry::Registry;
 use ironpage_agent_wire::machines::Role;
@@ -165,7 +164,7 @@ fn try_to_remove(dir: &Path, id: u64) -> Result<()> {
         return Ok(());
     };
     daemon.kill()?;
-    disk::remove_or_empty(&daemon.dir)?;
+    daemons::directory::remove_or_empty(&daemon.dir)?;
     daemon.remove_logs();
     cluster.pageservers_mut().added.retain(|entry| entry.id != id);
     cluster.save()

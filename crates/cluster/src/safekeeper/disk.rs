@@ -4,21 +4,16 @@
 
 use crate::cluster::Cluster;
 use crate::daemons::Daemon;
-use crate::daemons::directory::has_identity;
+use crate::daemons::directory::{give_up_mount_point, has_identity, is_mount_point, remove_or_empty};
 use crate::error::{Error, Result};
 use crate::settings::safekeepers::{self, Entry};
 use ironpage_endpoint::error::AtPath;
 use ironpage_endpoint::{files, progress, sys};
 use std::fs::{self, DirBuilder};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
 const LOCK_FILE: &str = "lock";
-
-fn is_mount_point(dir: &Path) -> bool {
-    let device = |path: &Path| fs::symlink_metadata(path).ok().map(|metadata| metadata.dev());
-    device(dir).zip(dir.parent().and_then(device)).is_some_and(|(own, parent)| own != parent)
-}
 
 /// Whether somebody has chosen another place for the directory than the cluster's own disk.
 pub fn is_apart(dir: &Path) -> bool {
@@ -89,24 +84,6 @@ pub fn remove(daemon: &Daemon, entry: &Entry) -> Result<()> {
         return Ok(());
     }
     remove_or_empty(dir)
-}
-
-/// Removes a file or a directory, if there is one. A mount point cannot be removed, so it is only emptied.
-pub fn remove_or_empty(path: &Path) -> Result<()> {
-    if path.is_symlink() || !path.is_dir() || !is_mount_point(path) {
-        return Ok(files::remove_if_there(path)?);
-    }
-    let entries = fs::read_dir(path).at("list", path)?.flatten().filter(|entry| entry.file_name() != "lost+found");
-    entries.map(|entry| entry.path()).try_for_each(|path| files::remove_if_there(&path))?;
-    give_up_mount_point(path);
-    Ok(())
-}
-
-fn give_up_mount_point(dir: &Path) {
-    // A btrfs subvolume looks like a mount point, and can be removed.
-    if fs::remove_dir(dir).is_err() {
-        progress::line(&format!("{} is a mount point that nothing uses any more: unmount and remove it", dir.display()));
-    }
 }
 
 /// The links in a copy of a cluster that lead to safekeepers of the original in `from`.
