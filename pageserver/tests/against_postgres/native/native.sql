@@ -126,6 +126,9 @@ INSERT INTO killed SELECT point(g % 50, g / 50) FROM generate_series(1, 3000) g;
 DELETE FROM killed WHERE p[0] < 25;
 SELECT count(*) FROM killed WHERE p <@ box '((-1,-1),(100,100))';
 INSERT INTO killed SELECT point(g % 50, g / 50) FROM generate_series(1, 3000) g;
+-- Vacuum deletes leaves that have become empty.
+DELETE FROM killed WHERE p[1] < 40;
+VACUUM (FREEZE) killed;
 -- Keys of inner pages are signatures, four to a page here: inner pages split too, each to end the split of a child.
 CREATE TABLE signed (v tsvector) WITH (autovacuum_enabled = off);
 CREATE INDEX signed_v ON signed USING gist (v tsvector_ops (siglen = 1800));
