@@ -183,7 +183,7 @@ pub struct BranchCreated {
     pub branch: Branch,
     /// Null with `no_endpoint`.
     pub endpoint: Option<Endpoint>,
-    /// Those of the request, in its order.
+    /// The replicas of the new branch, in the order of the request.
     #[serde(default)]
     pub replicas: Vec<Endpoint>,
     /// To the read-write endpoint, or else to the first replica. Null without both, and if the branch has no role or no database to
