@@ -231,4 +231,6 @@ pub struct Moment {
     /// The time of the last commit up to that LSN, if there is one.
     #[schema(format = DateTime)]
     pub committed_at: Option<String>,
+    /// With `backups=true`, the name of the backup to which the LSN belongs. Null if it belongs to the branch.
+    pub backup: Option<String>,
 }

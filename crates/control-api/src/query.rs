@@ -58,7 +58,7 @@ pub struct SchemaChoice {
     pub database: Option<String>,
 }
 
-/// Exactly one of the two.
+/// Exactly one of `lsn` and `time`.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct MomentChoice {
@@ -68,6 +68,8 @@ pub struct MomentChoice {
     /// Finds the LSN of this time.
     #[param(format = DateTime)]
     pub time: Option<String>,
+    /// If a restore has moved the state at `time` into a backup, finds it there. Otherwise such a time is refused.
+    pub backups: Option<bool>,
 }
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, IntoParams)]

@@ -48,29 +48,40 @@
 
   const fields = (action) => new URLSearchParams({ ...Object.fromEntries(new FormData(form)), do: action });
 
+  const quoted = (name) => `"${name.replaceAll('"', '""')}"`;
   // Asking for the names wakes the endpoint, so it waits for the first completion. A run may change them.
   let names = null;
   const askForNames = async () => {
     const body = fields("names");
     body.delete("sql");
-    const schemas = await fetch(location.pathname, { method: "POST", body }).then((answer) => answer.json()).catch(() => ({}));
+    const answer = await fetch(location.pathname, { method: "POST", body }).then((answer) => answer.json()).catch(() => null);
+    const { schemas = {}, keywords = [] } = answer ?? {};
+    // As in quote_ident(). CodeMirror would leave a column "user" bare, and Postgres would answer with the role's name.
+    const option = (name, type) => {
+      const apply = /^[a-z_][a-z\d_]*$/.test(name) && !keywords.includes(name) ? name : quoted(name);
+      return { name, label: name, type, apply, ...(apply !== name && { displayLabel: apply }) };
+    };
     // CodeMirror takes a dot in a name for a separator.
-    const escape = (object, inner) => Object.fromEntries(Object.entries(object).map(([name, it]) => [name.replaceAll(".", "\\."), inner(it)]));
-    const schema = escape(schemas, (tables) => escape(tables, (columns) => columns));
+    const level = (object, inner) =>
+      Object.fromEntries(Object.entries(object).map(([name, it]) => [name.replaceAll(".", "\\."), { self: option(name, "type"), children: inner(it) }]));
+    const columnOptions = (columns) => columns.map((name) => option(name, "property"));
+    const schema = level(schemas, (tables) => level(tables, columnOptions));
     const tables = Object.values(schemas).flatMap(Object.entries);
-    return { tables, complete: CodeMirror.schemaCompletionSource({ schema, defaultSchema: "public", dialect: PostgreSQL }) };
+    return { tables, columnOptions, complete: CodeMirror.schemaCompletionSource({ schema, defaultSchema: "public", dialect: PostgreSQL }) };
   };
   const completeNames = async (context) => {
     const word = context.matchBefore(/[\w."]+/);
     if (!word && !context.explicit) return null;
-    const { tables, complete } = await (names ??= askForNames());
+    const { tables, columnOptions, complete } = await (names ??= askForNames());
     const found = complete(context);
-    if (!found || /[."]/.test(word?.text ?? "")) return found;
+    if (!found) return null;
+    // After an opening quote, CodeMirror drops `apply`, and would not double the quotes in a name.
+    const options = found.options.map((it) => (it.name && !it.apply ? { ...it, apply: quoted(it.name) } : it));
+    if (/[."]/.test(word?.text ?? "")) return { ...found, options };
     // CodeMirror offers columns only after a dot. This adds those of the tables that the text mentions.
     const words = new Set(context.state.doc.toString().split(/\W+/));
     const columns = new Set(tables.flatMap(([table, columns]) => (words.has(table) ? columns : [])));
-    const option = (label) => ({ label, type: "property", apply: /^[a-z_][a-z\d_]*$/.test(label) ? label : `"${label.replaceAll('"', '""')}"` });
-    return { ...found, options: [...found.options, ...[...columns].map(option)] };
+    return { ...found, options: [...options, ...columnOptions([...columns])] };
   };
   form.addEventListener("change", () => (names = null));
 
@@ -125,10 +136,12 @@
   view.focus();
 
   const showHistory = () => {
-    const item = ({ sql, at, login = [] }) => {
+    const item = ({ sql, at, login = ["", ""] }) => {
       const [entry, button, time] = ["li", "button", "small"].map((name) => document.createElement(name));
       Object.assign(button, { type: "button", className: "plain", textContent: sql.length > 200 ? `${sql.slice(0, 200)}…` : sql });
       button.addEventListener("click", () => {
+        choose(login);
+        names = null;
         view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert: sql } });
         view.focus();
       });

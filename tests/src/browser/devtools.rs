@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The last one keeps Chromium from reaching anything but this machine.
-const FLAGS: [&str; 10] = [
+const FLAGS: [&str; 11] = [
     "--headless",
     "--remote-debugging-pipe",
     "--ignore-certificate-errors",
@@ -19,6 +19,8 @@ const FLAGS: [&str; 10] = [
     "--no-first-run",
     "--disable-background-networking",
     "--disable-component-update",
+    // Back then loads the page again and restores its forms, as it does once a page has left that cache.
+    "--disable-back-forward-cache",
     "--no-proxy-server",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 ];

@@ -62,6 +62,10 @@ impl Browser {
         self.load(|browser| drop(browser.devtools.call("Page.navigate", json!({ "url": url }))));
     }
 
+    pub fn back(&mut self) {
+        self.load(|browser| drop(browser.eval("history.back()")));
+    }
+
     /// Uses a link or a button that leads to another page.
     #[track_caller]
     pub fn go(&mut self, label: &str) {

@@ -126,8 +126,8 @@ impl FromRequest<Router> for Visit {
             visit.check_same_origin()?;
             let read =
                 tokio::time::timeout(FORM_TIME, axum::body::to_bytes(body, FORM_BYTES_MAX)).await.ok().and_then(|read| read.ok());
-            visit.form =
-                Fields::parse(&read.ok_or_else(|| Error::new(Code::TooLarge, "the form is too large, or came too slowly"))?);
+            let too_large = || Error::new(Code::TooLarge, "the form has more than 64 KiB of text, or came too slowly");
+            visit.form = Fields::parse(&read.ok_or_else(too_large)?);
             visit.form.given("once").map(super::once::admit).transpose()?;
         }
         Ok(visit)

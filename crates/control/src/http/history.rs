@@ -3,10 +3,12 @@
 use super::branches::Backups;
 use super::call::Call;
 use super::{Changed, branches};
+use crate::app::App;
 use crate::error::{Error, Result, found, quoted};
 use crate::operation::{Plan, Step};
 use crate::passwords::Replace;
 use crate::store::{Session, rows};
+use crate::values::PointInTime;
 use crate::{backups, imports, names, storage, values};
 use axum::Json;
 use ironpage_control_api::*;
@@ -138,23 +140,36 @@ fn check_confirmed(branch: &rows::Branch, confirm: Option<&str>) -> Result<()> {
 #[utoipa::path(get, path = "/v1/projects/{project}/branches/{branch}/moment", tag = "branches", params(MomentChoice),
     responses((status = 200, description = "The point in time.", body = Moment)))]
 pub async fn get_moment(call: Call) -> Result<Json<Moment>> {
-    let MomentChoice { lsn, time } = call.query()?;
+    let MomentChoice { lsn, time, backups } = call.query()?;
     let at = values::moment(lsn.as_deref(), time.as_deref())?.ok_or_else(|| Error::invalid("give lsn or time"))?;
     let (project, branch) = call.branch().await?;
     branch.check_created()?;
+    match (moment_of(&call.app, &branch, at).await, at) {
+        (Err(error), PointInTime::TimeUs(_)) if error.code == Code::OutOfRange && backups == Some(true) => {
+            let point = storage::point(&call.app, &branch, at).await?;
+            let all = call.app.db().await?.branches(&project.id).await?;
+            let backup = all.into_iter().find(|it| it.storage_name == point.ancestor && it.id != branch.id).ok_or(error)?;
+            let moment = moment_of(&call.app, &backup, PointInTime::Lsn(point.lsn)).await?;
+            Ok(Json(Moment { backup: Some(backup.name), ..moment }))
+        }
+        (moment, _) => moment.map(Json),
+    }
+}
+
+async fn moment_of(app: &App, branch: &rows::Branch, at: PointInTime) -> Result<Moment> {
     let name = branch.storage_name.clone();
-    let moment = storage::ask(&call.app, &project.id, move |api, tenant| match at {
-        values::PointInTime::Lsn(lsn) => api.time_of_lsn(tenant, &name, lsn).map(|found| (lsn, Some(found.timestamp_us))),
-        values::PointInTime::TimeUs(time) => {
+    let moment = storage::ask(app, &branch.project_id, move |api, tenant| match at {
+        PointInTime::Lsn(lsn) => api.time_of_lsn(tenant, &name, lsn).map(|found| (lsn, Some(found.timestamp_us))),
+        PointInTime::TimeUs(time) => {
             api.lsn_of_time(tenant, &name, time).map(|found| (found.lsn, found.last_commit_timestamp_us))
         }
     });
     let (lsn, time) = match (moment.await, at) {
         // The history may have that LSN, but no commit up to it.
-        (Err(Error { code: Code::OutOfRange | Code::NotFound, .. }), values::PointInTime::Lsn(lsn)) => {
-            storage::point(&call.app, &branch, at).await.map(|_| (lsn, None))?
+        (Err(Error { code: Code::OutOfRange | Code::NotFound, .. }), PointInTime::Lsn(lsn)) => {
+            storage::point(app, branch, at).await.map(|_| (lsn, None))?
         }
         (moment, _) => moment?,
     };
-    Ok(Json(Moment { lsn: lsn.to_string(), committed_at: time.and_then(values::time_of_us) }))
+    Ok(Moment { lsn: lsn.to_string(), committed_at: time.and_then(values::time_of_us), backup: None })
 }

@@ -133,7 +133,7 @@ impl Review {
         let form = &visit.form;
         let (time, lsn) = (time(form)?.or(form.given("at_time").map(String::from)), form.given("lsn").map(String::from));
         let point = match (&time, &lsn) {
-            (Some(time), None) => format!("time={}", text::escaped(time)),
+            (Some(time), None) => format!("backups=true&time={}", text::escaped(time)),
             (None, Some(lsn)) => format!("lsn={}", text::escaped(lsn)),
             _ => return Err(Error::new(Code::Invalid, "give either a time or an LSN")),
         };

@@ -7,17 +7,19 @@ use crate::console::plan::{self, Plan};
 use crate::console::sql::Database;
 use crate::console::text;
 use crate::console::visit::Visit;
+use crate::error::Error;
 use askama::Template;
 use axum::Json;
 use axum::response::IntoResponse;
-use ironpage_control_api::{Script, ScriptResult, StatementResult};
+use ironpage_control_api::{Code, Script, ScriptResult, StatementResult};
 use serde_json::{Value, json};
 
 /// Characters of a long line that are shown before an error.
 const BEFORE_MARK_MAX: usize = 30;
 
-/// The names for completion: `{schema: {table: [column]}}`.
-const NAMES: &str = "SELECT coalesce(pg_catalog.json_object_agg(nspname, tables), '{}') FROM ( \
+/// The names for completion, `{schema: {table: [column]}}`, and the keywords that need quotes as names.
+const NAMES: &str = "SELECT pg_catalog.json_build_object('schemas', coalesce(pg_catalog.json_object_agg(nspname, tables), '{}'), \
+        'keywords', ARRAY(SELECT word FROM pg_catalog.pg_get_keywords() WHERE catcode <> 'U')) FROM ( \
     SELECT nspname, pg_catalog.json_object_agg(relname, ARRAY(SELECT attname FROM pg_catalog.pg_attribute \
         WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum)) AS tables \
     FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace \
@@ -46,7 +48,7 @@ pub async fn editor(visit: Visit) -> Page {
                 place = result.error.as_ref().and_then(|error| pointed_at(form.raw("sql"), error.position? as usize));
                 answer = Some(result);
             }
-            Err(error) => failure = Some(text::sentence(&error.message)),
+            Err(error) => failure = Some(refusal(&error)),
         },
         action @ ("explain" | "analyze") => match database.run(plan::script(form.raw("sql"), action == "analyze")).await {
             Ok(mut result) => {
@@ -55,7 +57,7 @@ pub async fn editor(visit: Visit) -> Page {
                 failure = plan.is_none().then(|| advice.into());
                 answer = Some(result);
             }
-            Err(error) => failure = Some(text::sentence(&error.message)),
+            Err(error) => failure = Some(refusal(&error)),
         },
         _ => {}
     }
@@ -65,6 +67,13 @@ pub async fn editor(visit: Visit) -> Page {
     // The statements have run, so their results are shown even without a catalog.
     let catalog = Catalog::read(&visit.api, &path).await.unwrap_or_default();
     f.show(Shown { f: &f, catalog, answer, plan, place, failure })
+}
+
+fn refusal(error: &Error) -> String {
+    match error.code {
+        Code::TooLarge => "Nothing ran, because the editor sends at most 64 KiB of SQL. Select a part of it, or use psql.".into(),
+        _ => text::sentence(&error.message),
+    }
 }
 
 /// The browser exports this, because the page's table has lost the carriage returns.

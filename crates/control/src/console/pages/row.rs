@@ -45,8 +45,8 @@ pub async fn row(visit: &Visit, mut f: Frame, database: &Database<'_>, table: &T
         let (statement, said) = statement(table, condition.as_deref(), &visit.form)?;
         match database.change(statement).await?.row_count {
             0 if condition.is_some() => Err(Error::conflict(
-                "somebody has changed or deleted the row meanwhile, so open it again. Or a policy or a trigger has prevented this; \
-                 what a trigger has done instead is committed",
+                "somebody has changed or deleted the row meanwhile, so your change was not made. Open the row again. If the table \
+                 has policies or triggers, one of them may be the cause, and a trigger's own writes are committed",
             )),
             0 => Err(Error::conflict("Postgres counts no new row, so a trigger or a rule has dropped it or put it elsewhere")),
             _ => Ok(Done::saying(said).at(back.clone())),

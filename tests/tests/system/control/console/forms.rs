@@ -29,9 +29,13 @@ fn an_admin_stops_starts_and_restores_a_branch_and_manages_members_and_keys() {
     browser.go("SQL");
     run(&mut browser, "create table t as select 'kept'");
     // The field has whole seconds in the browser's zone. With 00 seconds, the browser would shorten its value.
-    platform.sql(&project.uri, "select pg_sleep(case when extract(second from now()) > 58 then 3 else 1 end)");
-    let moment = platform.sql(&project.uri, r#"select to_char(now() at time zone 'Asia/Kabul', 'YYYY-MM-DD"T"HH24:MI:SS')"#);
+    let now = || {
+        platform.sql(&project.uri, "select pg_sleep(case when extract(second from now()) > 58 then 3 else 1 end)");
+        platform.sql(&project.uri, r#"select to_char(now() at time zone 'Asia/Kabul', 'YYYY-MM-DD"T"HH24:MI:SS')"#)
+    };
+    let moment = now();
     run(&mut browser, "drop table t");
+    let after_drop = now();
     assert!(run(&mut browser, "select 1;\ntable t").contains("Line 2: table t"));
     browser.fill("Statements", "select pg_sleep(50)");
     browser.press("Run");
@@ -48,6 +52,12 @@ fn an_admin_stops_starts_and_restores_a_branch_and_manages_members_and_keys() {
     browser.go("Restore the branch");
     browser.shows("Its state from before is in the branch main-before-");
     assert_eq!(platform.sql(&project.uri, "table t"), "kept");
+    browser.go("Restore");
+    browser.choose("Time (Asia/Kabul)", &after_drop);
+    browser.go("Review the restore");
+    browser.shows("of the backup main-before-");
+    browser.go("Restore the branch");
+    assert!(platform.try_sql(&project.uri, "table t").unwrap_err().contains("does not exist"), "the first restore is undone");
 
     browser.go("Settings");
     // The open page must not undo this.

@@ -88,6 +88,54 @@ fn the_editor_completes_explains_exports_and_keeps_its_text_and_history() {
 }
 
 #[test]
+fn a_text_from_the_history_or_after_back_runs_in_its_own_database() {
+    let (platform, project, mut browser) = begin("editor-back", Hands::Mouse);
+    platform.must("POST", &format!("{}/databases", project.branch_path), &json!({ "name": "other" }));
+    let run_again = |browser: &mut Browser| {
+        browser.press("Run");
+        browser.wait_for("#results")
+    };
+    browser.go("SQL");
+    browser.press("Role and database");
+    browser.choose("Database", "app");
+    assert!(run(&mut browser, "select 'first in ' || current_database()").contains("first in app"));
+    browser.go("Overview");
+    browser.go("SQL");
+    browser.choose("Database", "other");
+    assert!(run(&mut browser, "select 'second in ' || current_database()").contains("second in other"));
+    (0..2).for_each(|_| browser.back());
+    let said = run_again(&mut browser);
+    assert!(said.contains("second in other"), "{said}");
+
+    browser.press("History");
+    browser.press("select 'first in ' || current_database()");
+    assert!(run_again(&mut browser).contains("first in app"));
+    assert!(run(&mut browser, &format!("select '{}'", "x".repeat(70_000))).contains("at most 64 KiB of SQL"));
+    finish(platform, &browser, &[]);
+}
+
+#[test]
+fn completion_quotes_keywords_and_doubles_quotes() {
+    let (platform, project, mut browser) = begin("editor-quotes", Hands::Keyboard);
+    platform.sql(&project.uri, r#"create table "order"("user" int); create schema "odd""s.x" create table t()"#);
+    browser.go("SQL");
+    for (typed, completed) in [
+        ("table orde", r#"table "order""#),
+        (r#"table "order" order by use"#, r#"table "order" order by "user""#),
+        ("table odd", r#"table "odd""s.x""#),
+        (r#"table "odd"#, r#"table "odd""s.x""#),
+    ] {
+        // CodeMirror ignores an Enter that comes right after its offers, and a busy machine may offer only keywords at first.
+        wait_until(completed, MINUTE, || {
+            browser.fill("Statements", typed);
+            std::thread::sleep(Duration::from_secs(1));
+            browser.key("Enter", 13, 0);
+            browser.eval(&format!("{EDITOR}.querySelector('.cm-content').innerText")) == completed
+        });
+    }
+}
+
+#[test]
 fn the_table_browser_filters_sorts_and_changes_only_what_was_edited() {
     let (platform, project, mut browser) = begin("browser", Hands::Mouse);
     let table = r#""o'r"" <b>""#;
