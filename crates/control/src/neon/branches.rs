@@ -55,8 +55,8 @@ pub async fn create(mut request: Request) -> Answer {
     let parent_id = request.take_text("branch.parent_id")?.map(|id| ids::branch(&id));
     let mut new = NewBranch {
         name: request.take_text("branch.name")?.map_or_else(|| names::new_id("branch"), Ok)?,
-        at_lsn: request.take_point("branch.parent_lsn")?,
-        at_time: request.take_point("branch.parent_timestamp")?,
+        at_lsn: request.take_nonempty("branch.parent_lsn")?,
+        at_time: request.take_nonempty("branch.parent_timestamp")?,
         expires_at: request.take_text("branch.expires_at")?,
         protected: request.take("branch.protected")?,
         data,

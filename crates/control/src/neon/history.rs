@@ -10,11 +10,12 @@ use ironpage_control_api::*;
 use serde_json::json;
 
 pub async fn restore(mut request: Request) -> Answer {
-    let source = ids::branch(&request.require::<String>("source_branch_id")?);
+    let source = request.take_text("source_branch_id")?.ok_or_else(|| Error::bad_request("the body needs source_branch_id"))?;
+    let source = ids::branch(&source);
     let restore = Restore {
-        at_lsn: request.take_point("source_lsn")?,
-        at_time: request.take_point("source_timestamp")?,
-        backup_name: request.take_text("preserve_under_name")?,
+        at_lsn: request.take_nonempty("source_lsn")?,
+        at_time: request.take_nonempty("source_timestamp")?,
+        backup_name: request.take_nonempty("preserve_under_name")?,
         confirm: None,
     };
     let backend = request.finish()?;
@@ -96,5 +97,6 @@ pub async fn compare_schema(mut request: Request) -> Answer {
 }
 
 fn take_point(request: &mut Request, prefix: &str) -> Result<Point> {
-    Ok(Point { lsn: request.parameter(&format!("{prefix}lsn"))?, time: request.parameter(&format!("{prefix}timestamp"))? })
+    let mut take = |name| request.nonempty_parameter(&format!("{prefix}{name}"));
+    Ok(Point { lsn: take("lsn")?, time: take("timestamp")? })
 }

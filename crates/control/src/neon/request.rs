@@ -93,14 +93,9 @@ impl Request {
         Ok(self.take::<String>(place)?.filter(|text| !text.is_empty()))
     }
 
-    /// Takes an LSN or a time. An empty one may come from a variable that is not set, and must not stand for the present.
-    pub fn take_point(&mut self, place: &str) -> Result<Option<String>> {
-        match self.take::<String>(place)? {
-            Some(text) if text.is_empty() => {
-                Err(Error::invalid(format!("{place} is empty. Give a value, or leave it out")).into())
-            }
-            point => Ok(point),
-        }
+    /// An empty text may come from a variable that is not set. It must not stand for the present, or for "no backup".
+    pub fn take_nonempty(&mut self, place: &str) -> Result<Option<String>> {
+        refuse_empty(place, self.take(place)?)
     }
 
     /// Takes a list of objects, and returns their places.
@@ -124,6 +119,11 @@ impl Request {
     pub fn parameter<T: FromStr<Err: std::fmt::Display>>(&mut self, name: &str) -> Result<Option<T>> {
         let parsed = self.query.remove(name).filter(|text| !text.is_empty()).map(|text| text.parse()).transpose();
         Ok(parsed.map_err(|error| Error::bad_request(format!("the query parameter {name} cannot be used: {error}")))?)
+    }
+
+    /// Like [`Request::take_nonempty`], for the query.
+    pub fn nonempty_parameter(&mut self, name: &str) -> Result<Option<String>> {
+        refuse_empty(name, self.query.remove(name))
     }
 
     pub fn required_parameter(&mut self, name: &str) -> Result<String> {
@@ -151,6 +151,13 @@ impl Request {
             _ => (kind, escaped(&name)),
         };
         Ok(Backend::new(api, shared.settings, path.into_iter().map(ours).collect()))
+    }
+}
+
+fn refuse_empty(name: &str, text: Option<String>) -> Result<Option<String>> {
+    match text.as_deref() {
+        Some("") => Err(Error::invalid(format!("{name} is empty. Give a value, or leave it out")).into()),
+        _ => Ok(text),
     }
 }
 

@@ -78,6 +78,9 @@ fn it_refuses_unsupported_fields_by_name_and_changes_nothing() {
         (&format!("GET {path}/branches?limit=0"), NONE, "limit"),
         (&format!("GET {path}/branches?cursor=x"), NONE, "cursor"),
         (&format!("GET {main}/schema?db_name=neondb&format=json"), NONE, "format only as sql"),
+        (&format!("GET {main}/schema?db_name=neondb&lsn="), NONE, "lsn is empty"),
+        (&format!("POST {main}/restore"), json!({ "source_branch_id": "" }), "needs source_branch_id"),
+        (&format!("POST {main}/restore"), json!({ "source_branch_id": "main", "preserve_under_name": "" }), "name is empty"),
         (&format!("DELETE {main}?force=true"), NONE, "'force'"),
     ] {
         is_refused(&caller, line, body, (400, words));
