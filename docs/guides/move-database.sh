@@ -292,6 +292,24 @@ load_definitions() {
     "${load[@]}" || fail "the target has only some of the source's definitions: create its database anew"
 }
 
+# Replication has an empty search_path, so a function in an index or a generated column could silently treat citext as text. These
+# functions get the paths of the target's sessions until the move ends. The last name in their path marks them.
+give_paths_to_functions() {
+    on_target >/dev/null <<SQL
+SELECT concat_ws(', ', nullif(reset_val, ''), (SELECT string_agg(nullif(option_value, ''), ', ' ORDER BY setrole, setdatabase DESC)
+        FROM pg_db_role_setting, pg_options_to_table(setconfig) WHERE option_name = 'search_path' AND setrole NOT IN (0, to_regrole(quote_ident(current_user)))
+        AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))), 'ironpage_move') AS path
+    FROM pg_settings WHERE name = 'search_path' \\gset
+SELECT format('SELECT set_config(''search_path'', %L, true); ALTER FUNCTION %s SET search_path FROM CURRENT', :'path', oid::regprocedure)
+    FROM $ROUTINES r WHERE prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('c', 'internal'))
+    AND NOT EXISTS (SELECT FROM unnest(proconfig) setting WHERE setting ~ '^search_path=')
+    AND oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_proc'::regclass
+        AND classid <> ALL ('{pg_proc,pg_rewrite,pg_policy,pg_trigger,pg_event_trigger}'::regclass[])) \\gexec
+SQL
+}
+TAKE_PATHS="SELECT format('ALTER FUNCTION %s RESET search_path', oid::regprocedure) FROM pg_proc, unnest(proconfig) setting
+    WHERE setting ~ '^search_path=(.*, )?ironpage_move$' \\gexec"
+
 check_target_follows() {
     require target 'SELECT NOT new FROM :ours o' 'the copy has not begun: run copy again'
     require target 'SELECT NOT switched FROM :ours o' 'the switch is done already: the next command is finish'
@@ -358,6 +376,7 @@ begin_copy() {
     name_other_rights
     load_definitions
     [ ! -s "$scratch/path.sql" ] || check_uses
+    give_paths_to_functions || fail "the target has the source's definitions, but no rows: create its database anew"
     after_failure='The copy has not begun. Run give-up, and copy into a new database.'
     slot=ironpage_move_$(date +%s)_$RANDOM
     on_source "BEGIN; CREATE SCHEMA ironpage_move; COMMENT ON SCHEMA ironpage_move IS :'slot'; $PUBLISH
@@ -454,7 +473,8 @@ switch() {
     # The same change can fill a column with other values on each side, as DEFAULT now() does.
     if $accepts_differences; then compare >&2; fi
     copy_sequences
-    on_target "BEGIN; ALTER SUBSCRIPTION ironpage_move DISABLE; COMMENT ON SUBSCRIPTION ironpage_move IS '$slot switched'; COMMIT"
+    on_target "BEGIN; ALTER SUBSCRIPTION ironpage_move DISABLE; COMMENT ON SUBSCRIPTION ironpage_move IS '$slot switched'; $TAKE_PATHS
+        COMMIT"
     [ -z "$views" ] || say 'Replication does not fill materialized views. Run this on the target:' "$views"
     echo 'The switch is done.'
 }
@@ -486,6 +506,7 @@ compare() {
 unsubscribe() {
     on_target "BEGIN; SELECT 'ALTER SUBSCRIPTION ironpage_move DISABLE', 'ALTER SUBSCRIPTION ironpage_move SET (slot_name = NONE)',
         'DROP SUBSCRIPTION ironpage_move' FROM :ours o \\gexec
+        $TAKE_PATHS
         COMMIT"
 }
 

@@ -10,6 +10,7 @@ use ironpage_agent_wire::{
 use ironpage_control_api::{Code, PostgresMetrics};
 use ironpage_telemetry::log::{self, Level};
 use postgres_protocol::escape::{escape_identifier as name_of, escape_literal};
+use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Config, NoTls};
@@ -264,6 +265,11 @@ impl Postgres {
     /// The first column of each row.
     pub async fn texts(&self, query: &str, parameters: Parameters<'_>) -> Result<Vec<String>> {
         patiently(self.0.client.query(query, parameters)).await?.iter().map(|row| row.try_get(0).map_err(failed)).collect()
+    }
+
+    /// The query's one column is JSON, as text.
+    pub async fn objects<T: DeserializeOwned>(&self, query: &str) -> Result<Vec<T>> {
+        self.texts(query, &[]).await?.iter().map(|row| Ok(serde_json::from_str(row)?)).collect()
     }
 
     pub async fn change(&self, script: &str) -> Result<()> {

@@ -45,6 +45,12 @@ const SETTINGS: &str = "SELECT format('INSERT INTO pg_db_role_setting SELECT coa
             coalesce((SELECT oid FROM pg_authid WHERE rolname = %L), 0), %L', datname, rolname, array_agg(setting))
     FROM pg_db_role_setting LEFT JOIN databases d ON d.oid = setdatabase LEFT JOIN roles r ON r.oid = setrole, unnest(setconfig) setting
     WHERE (setdatabase = 0 OR d.oid IS NOT NULL) AND (setrole = 0 OR r.oid IS NOT NULL) AND setting ~ '^[^.=]+=' GROUP BY datname, rolname";
+/// An import keeps these in the branch's files, where a project cannot set them. On the source, this turns them into settings of all
+/// roles, which the load then finds.
+const FROM_FILES: &str = "SELECT format('SELECT set_config(%L, %L, true); ALTER ROLE ALL SET %1$I FROM CURRENT', lower(name), setting)
+    FROM pg_file_settings WHERE applied AND lower(name) = ANY ('{array_nulls,backslash_quote,search_path,standard_conforming_strings,
+        timezone_abbreviations,transform_null_equals,xmlbinary}') AND lower(name) NOT IN (SELECT lower(option_name)
+        FROM pg_db_role_setting, pg_options_to_table(setconfig) WHERE setdatabase = 0 AND setrole = 0)";
 
 const LOADER_OPTIONS: &str =
     "-c ironpage.replace_superusers=on -c idle_session_timeout=0 -c client_connection_check_interval=1000";
@@ -61,6 +67,9 @@ pub struct Globals {
 
 impl Globals {
     pub async fn read(source: &Postgres, first_role: &str) -> Result<Globals> {
+        for statement in source.texts(FROM_FILES, &[]).await? {
+            source.change(&statement).await?;
+        }
         let query = |query: &str| format!("{OWN} {query}");
         let roles = source.texts(&query("SELECT rolname::text FROM roles"), &[]).await?;
         let heir = if roles.iter().any(|role| role == first_role) { first_role } else { OWNER_ROLE };

@@ -4,6 +4,7 @@
 //! branch of the original, which nobody else can use. The administrator reads it, and runs no code of its users for that.
 //! Loading does run such code, in checks and index expressions, so a temporary role that is no superuser does it.
 
+mod computing;
 mod globals;
 mod masks;
 mod operators;
@@ -16,6 +17,7 @@ use crate::sql::{Login, Postgres};
 use crate::store::rows;
 use crate::tools::Tools;
 use crate::{definitions, fault, passwords, postgres_settings, storage};
+use computing::Computing;
 use globals::{Globals, Loader};
 use ironpage_control_api::{Data, MaskingRule};
 use masks::Masker;
@@ -52,17 +54,7 @@ pub async fn run(app: &App, source: &rows::Branch, target: &rows::Branch, rules:
         let from = Tools { app, branch: source, login: Login::administrator(database) };
         let to = Tools { app, branch: target, login: loader.login(database) };
         let load = async {
-            tables::drop_column_versions(&from).await?;
-            let uses = Uses::read(&tables::open(app, source, from.login).await?).await?;
-            let mut schema = from.dump_schema("custom").await?;
-            uses.add_search_path(&mut schema);
-            to.restore(&schema, "pre-data").await?;
-            if let Some(plan) = plans.get(database) {
-                fault::around("the copy of rows", tables::copy(&from, &to, plan, &mut masker)).await?;
-            }
-            to.restore(&schema, "post-data").await?;
-            uses.check(&tables::open(app, target, to.login).await?).await?;
-            tables::refresh_views(&from, &to).await?;
+            load_database(&from, &to, plans.get(database).map(Vec::as_slice), &mut masker).await?;
             loader.hand_over(app, target, database, &globals.heir).await
         };
         load.await.map_err(|error| Error::new(error.code, format!("cannot load database {}: {error}", quoted(database))))?;
@@ -70,6 +62,25 @@ pub async fn run(app: &App, source: &rows::Branch, target: &rows::Branch, rules:
     globals.finish(app, target, &loader).await?;
     passwords::set_first(app, target, source.parent_id.as_deref()).await?;
     mark_end(app, target).await
+}
+
+/// Without a plan, it loads no rows.
+async fn load_database(from: &Tools<'_>, to: &Tools<'_>, plan: Option<&[Transfer]>, masker: &mut Masker) -> Result<()> {
+    let (source, target) = (|| tables::open(from.app, from.branch, from.login), || tables::open(to.app, to.branch, to.login));
+    tables::drop_column_versions(from).await?;
+    let uses = Uses::read(&source().await?).await?;
+    let mut computing = Computing::read(&source().await?, &target().await?).await?;
+    let mut schema = from.dump_schema("custom").await?;
+    uses.add_search_path(&mut schema);
+    to.restore(&schema, "pre-data").await?;
+    computing.give_to_functions(&target().await?).await?;
+    if let Some(plan) = plan {
+        fault::around("the copy of rows", tables::copy(from, to, plan, masker, &computing)).await?;
+    }
+    to.restore(&schema, "post-data").await?;
+    computing.take_from_functions(&target().await?).await?;
+    uses.check(&target().await?).await?;
+    tables::refresh_views(from, to, &computing).await
 }
 
 /// A time leads to the last commit before it. The mark has a commit of its own, so every later time is past the mark.
@@ -83,7 +94,10 @@ async fn mark_end(app: &App, target: &rows::Branch) -> Result<()> {
 /// Extensions may need their libraries preloaded.
 async fn copy_settings(app: &App, source: &Postgres, target: &rows::Branch) -> Result<()> {
     let postgres = Postgres::of(app, target).await?;
-    postgres_settings::write(&postgres, &postgres_settings::chosen(source).await?).await?;
+    let (mut settings, own) = (postgres_settings::defaults(source).await?, postgres_settings::defaults(&postgres).await?);
+    settings.retain(|name, value| own.get(name) != Some(value));
+    settings.extend(postgres_settings::chosen(source).await?);
+    postgres_settings::write(&postgres, &settings).await?;
     if !postgres_settings::read(&postgres).await?.pending_restart.is_empty() {
         app.agent.suspend(&definitions::agent_id(target.writer()?)?).await?;
     }

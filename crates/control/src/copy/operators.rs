@@ -37,8 +37,7 @@ pub struct Uses(BTreeSet<Use>);
 
 impl Uses {
     pub async fn read(database: &Postgres) -> Result<Uses> {
-        let rows = database.texts(USES, &[]).await?;
-        Ok(Uses(rows.iter().map(|row| serde_json::from_str(row)).collect::<serde_json::Result<_>>()?))
+        Ok(Uses(database.objects(USES).await?.into_iter().collect()))
     }
 
     fn schemas(&self) -> BTreeSet<&str> {

@@ -1,5 +1,6 @@
 //! Copies the rows of one database through their masks, and its sequences. Also fills its materialized views.
 
+use super::computing::Computing;
 use super::masks::{ColumnMask, Masker, Type};
 use crate::app::App;
 use crate::error::{Error, Result, quoted};
@@ -83,15 +84,14 @@ pub async fn open(app: &App, branch: &rows::Branch, login: Login<'_>) -> Result<
 
 /// Fails if a rule of this database does not fit. Its column may have been renamed, and would then be copied as it is.
 pub async fn plan(source: &Postgres, database: &str, rules: &[MaskingRule]) -> Result<Vec<Transfer>> {
-    let tables = source.texts(&format!("{OWN} {TABLES}"), &[]).await?;
-    let tables: Vec<Table> = tables.iter().map(|table| serde_json::from_str(table)).collect::<serde_json::Result<_>>()?;
+    let tables: Vec<Table> = source.objects(&format!("{OWN} {TABLES}")).await?;
     let rules = Vec::from_iter(rules.iter().filter(|rule| rule.target.database.as_deref() == Some(database)));
     let is_about = |rule: &MaskingRule, [schema, table]: &[String; 2]| {
         rule.target.schema.as_ref() == Some(schema) && rule.target.table == *table
     };
     for rule in &rules {
         let table = tables.iter().find(|table| table.lineage.first().is_some_and(|own| is_about(rule, own)));
-        let table = table.ok_or_else(|| misfit(rule, "there is no such table"))?;
+        let table = table.ok_or_else(|| misfit(rule, "there is no such table, and views take no rules"))?;
         if let Some(name) = &rule.target.column {
             let column = table.columns.iter().find(|column| column.name == *name);
             column_mask(rule, column.ok_or_else(|| misfit(rule, "there is no such column"))?)?;
@@ -137,8 +137,9 @@ pub async fn drop_column_versions(from: &Tools<'_>) -> Result<()> {
     open(from.app, from.branch, from.login).await?.change(statement).await
 }
 
-pub async fn copy(from: &Tools<'_>, to: &Tools<'_>, plan: &[Transfer], masker: &mut Masker) -> Result<()> {
+pub async fn copy(from: &Tools<'_>, to: &Tools<'_>, plan: &[Transfer], masker: &mut Masker, computing: &Computing) -> Result<()> {
     let (source, target) = (open(from.app, from.branch, from.login).await?, open(to.app, to.branch, to.login).await?);
+    target.change(&computing.for_rows()).await?;
     for transfer in plan {
         let copied = copy_rows(&source, &target, transfer, masker).await;
         copied.map_err(|error| Error::new(error.code, format!("in {}: {error}", transfer.what)))?;
@@ -169,9 +170,10 @@ async fn copy_rows(source: &Postgres, target: &Postgres, Transfer { what, masks 
 
 /// Views may read each other, so this goes on while any succeeds. One that fails for good, such as one on a foreign table,
 /// stays unpopulated, and Postgres says so when it is read.
-pub async fn refresh_views(from: &Tools<'_>, to: &Tools<'_>) -> Result<()> {
+pub async fn refresh_views(from: &Tools<'_>, to: &Tools<'_>, computing: &Computing) -> Result<()> {
     let mut left = open(from.app, from.branch, from.login).await?.texts(&format!("{OWN} {VIEWS}"), &[]).await?;
     let (target, mut before) = (open(to.app, to.branch, to.login).await?, usize::MAX);
+    target.change(&computing.for_views()).await?;
     while left.len() < before {
         before = left.len();
         for view in std::mem::take(&mut left) {

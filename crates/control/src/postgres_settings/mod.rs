@@ -6,6 +6,7 @@ use crate::error::{Error, Result, quoted};
 use crate::names;
 use crate::sql::Postgres;
 use ironpage_control_api::{Code, PostgresSetting, PostgresSettings, PostgresSettingsChange};
+use ironpage_layout::postgres::settings::Scope;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,11 +27,22 @@ fn libraries(list: &str) -> impl Iterator<Item = &str> {
 
 /// Leaves out settings that only a superuser can have chosen, because they may contain secrets.
 pub async fn chosen(postgres: &Postgres) -> Result<Chosen> {
+    allowed_in(postgres, "postgresql.auto.conf").await.map(without_defaults)
+}
+
+/// The branch's defaults that give its data a meaning, as far as a project may choose them. An import keeps the source's there.
+pub async fn defaults(postgres: &Postgres) -> Result<Chosen> {
+    let mut defaults = allowed_in(postgres, "postgresql.conf").await?;
+    defaults.retain(|name, _| Scope::of(name) == Some(Scope::Data));
+    Ok(defaults)
+}
+
+async fn allowed_in(postgres: &Postgres, file: &str) -> Result<Chosen> {
     let query = "SELECT lower(name) || '=' || setting FROM pg_file_settings \
-        WHERE sourcefile LIKE '%/postgresql.auto.conf' AND name IS NOT NULL ORDER BY seqno";
-    let lines = postgres.texts(query, &[]).await?;
+        WHERE sourcefile LIKE '%/' || $1 AND name IS NOT NULL ORDER BY seqno";
+    let lines = postgres.texts(query, &[&file]).await?;
     let pairs = lines.iter().filter_map(|line| line.split_once('=')).filter(|(name, _)| allowed::is_allowed(name));
-    Ok(without_defaults(pairs.map(|(name, value)| (name.into(), value.into())).collect()))
+    Ok(pairs.map(|(name, value)| (name.into(), value.into())).collect())
 }
 
 /// Leaves out the values that [`write`] stores in place of a removal.

@@ -180,6 +180,47 @@ fn stored_expressions_keep_the_operators_of_extensions_or_the_creation_fails() {
     assert_eq!(platform.sql(&masked.uri, "select count(*) from m"), "1");
 }
 
+/// Functions whose bodies need the session's path, which only a role has. `inner_one` needs the path of its caller instead.
+pub const WITH_FUNCTIONS: &str = "create schema x; create extension citext schema x; create schema y; set search_path = public, x;
+    create role clerk; alter role clerk set search_path = x;
+    create function clean(a citext) returns text language plpgsql immutable as $$ begin return replace(a, 'mr. ', ''); end $$;
+    create function y.one() returns int immutable return 1;
+    create function inner_one() returns int language plpgsql immutable as 'begin return one(); end';
+    create function outer_one() returns int language plpgsql immutable set search_path = y as 'begin return public.inner_one(); end';
+    create table t(id int primary key check (id = outer_one()), a citext, b text generated always as (clean(a)) stored);
+    create unique index on t (clean(a)); insert into t values (1, 'Mr. Bob')";
+pub const OF_FUNCTIONS: [&str; 2] = [
+    "set search_path = public, x; set enable_seqscan = off;
+    select b, (select string_agg(proname || proconfig::text, '') from pg_proc where pronamespace = 'public'::regnamespace)
+        from t where clean(a) = 'Bob'",
+    "Bob|outer_one{search_path=y}",
+];
+
+#[test]
+fn indexes_generated_columns_and_views_are_computed_with_the_settings_of_the_database() {
+    let platform = Platform::shared();
+    let project = platform.project("masked-functions");
+    platform.sql(&project.uri, WITH_FUNCTIONS);
+    platform
+        .sql(&project.uri, "alter database app set timezone = 'Asia/Tokyo'; alter role current_user set datestyle = 'ISO, DMY'");
+    platform.sql(
+        &project.uri,
+        "create function day(t timestamptz) returns date language sql immutable as 'select t::date';
+        create table events(at timestamptz, is_public bool, born date); create index on events (day(at));
+        insert into events values ('2020-01-01 20:00+00', true, '2000-01-01'), ('2020-01-05 20:00+00', false, '2000-01-01');
+        alter table events enable row level security, force row level security; create policy few on events using (is_public);
+        create materialized view days as select at::date from events",
+    );
+    let born = json!({ "target": { "table": "events", "column": "born" }, "mask": "value", "value": "01/02/1970" });
+    set_rules(platform, &project, &[born]);
+    let masked = platform.branch(&project, &json!({ "name": "masked" }));
+    let sql = |query| platform.sql(&masked.uri, query);
+    assert_eq!(sql(OF_FUNCTIONS[0]), OF_FUNCTIONS[1]);
+    assert_eq!(sql("table days"), "2020-01-02");
+    let query = "alter table events disable row level security; set enable_seqscan = off; select born from events where day(at) = '2020-01-02'";
+    assert_eq!(sql(query), "1970-02-01");
+}
+
 #[test]
 fn a_rule_that_does_not_fit_fails_the_creation_and_shows_no_row() {
     let platform = Platform::shared();

@@ -1,7 +1,7 @@
 //! Runs the commands of the guide on moving a database, into a project and out again, beside an application that writes.
 
 use super::{read, repository};
-use crate::control::masking::{OF_CITEXT, WITH_CITEXT, WITHOUT_PATH};
+use crate::control::masking::{OF_CITEXT, OF_FUNCTIONS, WITH_CITEXT, WITH_FUNCTIONS, WITHOUT_PATH};
 use crate::logical::{LOGICAL, readable_by, subscriber};
 use ironpage_tests::platform::text;
 use ironpage_tests::stock::Stock;
@@ -414,4 +414,14 @@ fn stored_expressions_keep_the_operators_of_extensions_or_the_copy_fails() {
     stock.sql("create database new");
     moving.run(Step::Copy, "", FOLLOWS);
     assert_eq!(stock.sql_in("new", OF_CITEXT[0]), OF_CITEXT[1]);
+}
+
+#[test]
+fn functions_in_indexes_and_generated_columns_have_a_search_path_until_the_switch() {
+    let (stock, [old, new]) = stock_server("move-functions", "");
+    let moving = Move { platform: Platform::shared(), source: &old, target: &new };
+    stock.sql_in("old", WITH_FUNCTIONS);
+    moving.run(Step::Copy, "", FOLLOWS);
+    moving.run(Step::Switch, "", SWITCHED);
+    assert_eq!(stock.sql_in("new", OF_FUNCTIONS[0]), OF_FUNCTIONS[1]);
 }

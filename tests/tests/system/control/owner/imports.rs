@@ -59,6 +59,23 @@ fn is_conflict(platform: &Platform, method: &str, path: &str, body: Value, words
 }
 
 #[test]
+fn a_schema_only_branch_has_the_time_zone_and_the_search_path_of_the_imported_server() {
+    let script =
+        "create database shop; alter system set timezone = 'Asia/Tokyo'; alter system set search_path = 'My shop', public;";
+    let (source, platform) = (Source::with("imported-settings", &[script, "select pg_reload_conf()"]), Platform::shared());
+    platform.cluster.must(&["import", &source.stock.url(), "--project", "imported-settings"]);
+    platform.must("POST", "/v1/projects/imported-settings/branches", &json!({ "name": "empty", "data": "none" }));
+    for branch in ["main", "empty"] {
+        let query = "select current_setting('timezone'), current_setting('search_path')";
+        assert_eq!(
+            platform.sql(&uri(platform, "imported-settings", branch), query),
+            r#"Asia/Tokyo|"My shop", public"#,
+            "{branch}"
+        );
+    }
+}
+
+#[test]
 fn an_import_makes_a_project_in_which_the_superusers_of_the_source_are_ordinary_roles() {
     let source = Source::with("into-project", &[include_str!("shop.sql"), include_str!("superusers.sql")]);
     let (platform, logged) = (Platform::shared(), source.stock.sql_in("shop", "select count(*) from audit.ddl"));
