@@ -9,9 +9,11 @@ for (const time of all("time")) {
   time.textContent = new Date(time.dateTime).toLocaleString("sv-SE");
 }
 for (const zone of all("[data-zone]")) zone.textContent = Intl.DateTimeFormat().resolvedOptions().timeZone;
+// The browser's clock may be wrong, so times in forms count from the server's.
+const clockOffset = document.documentElement.dataset.now - Date.now();
 document.addEventListener("formdata", ({ formData, target }) => {
   // The server carries out a form only once, even if the browser sends it again.
-  if (target.method === "post") formData.set("once", crypto.randomUUID());
+  if (target.method === "post") formData.set("once", `${Date.now() + clockOffset}.${crypto.randomUUID()}`);
   if (formData.get("time")) formData.set("offset", -new Date(formData.get("time")).getTimezoneOffset());
 });
 

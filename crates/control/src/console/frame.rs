@@ -68,7 +68,11 @@ impl Frame {
 
     /// The value of the field `once`. Without one, the form still works.
     pub fn once(&self) -> String {
-        names::new_id("form").unwrap_or_default()
+        format!("{}.{}", self.now_ms(), names::new_id("form").unwrap_or_default())
+    }
+
+    pub fn now_ms(&self) -> i64 {
+        super::once::now_ms()
     }
 
     pub fn was_sent(&self, action: &str) -> bool {

@@ -34,6 +34,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 
 /// Serves the console, and passes all other requests to the API.
 pub fn router(api: Router) -> Router {
+    once::begin();
     const BRANCH: &str = "/projects/{project}/branches/{branch}";
     Router::new()
         .route("/", get(organisations::home))

@@ -2,7 +2,7 @@
 
 use super::super::state;
 use super::*;
-use ironpage_tests::wait_until;
+use ironpage_tests::{eventually, wait_until};
 
 #[test]
 fn an_admin_stops_starts_and_restores_a_branch_and_manages_members_and_keys() {
@@ -110,4 +110,25 @@ fn an_admin_stops_starts_and_restores_a_branch_and_manages_members_and_keys() {
     browser.go("store");
     browser.shows("Branches");
     check_stayed_at(&browser, &[&origin(platform)]);
+}
+
+#[test]
+fn a_form_that_is_sent_again_after_a_kill_of_the_control_plane_runs_once() {
+    let platform = &Platform::up("form-after-kill", &[]);
+    let organisation = platform.organisation("again");
+    let project = platform.project_from(&json!({ "name": "shop", "organisation": "again" }));
+    platform.sql(&project.uri, "create table t(id serial primary key)");
+    let mut browser = browser(platform, "again", Hands::Mouse);
+    join(&mut browser, &platform.invite(&organisation, "ada@again.test", "developer"));
+    browser.open(&format!("{}{}/sql", origin(platform), &project.branch_path[3..]));
+    browser.eval(
+        "window.body = new URLSearchParams(new FormData(document.getElementById('editor')));
+        body.set('do', 'run'), body.set('sql', 'insert into t default values')",
+    );
+    let send = "fetch(location.pathname, { method: 'POST', body }).then(answer => answer.status, () => 0)";
+    assert_eq!(browser.eval(send), 200);
+    platform.cluster.kill(&platform.cluster.process("control", "control"));
+    platform.start();
+    assert_eq!(eventually("the server answers", MINUTE, || browser.eval(send).as_u64().filter(|status| *status != 0)), 409);
+    assert!(run(&mut browser, "select 'rows: ' || count(*) from t").contains("rows: 1"), "the open page still works");
 }
