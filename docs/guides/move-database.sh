@@ -127,6 +127,8 @@ check_servers() {
         'the source has its own schema or publication named ironpage_move: rename it, because this script needs the name'
     require source "SELECT to_regnamespace('ironpage_move') IS NULL" 'the source is part of another move: check SOURCE and TARGET' \
         'If that move has failed, run give-up first.'
+    require target "SELECT current_setting('array_nulls')::bool" 'with array_nulls = off, the target would store NULL in arrays as a text' \
+        'Reset it on the target until the switch is done. If the source has it off, pass --accept-differences.'
     require target 'SELECT count(*) = 0 FROM :relations r' "the target's database is not empty: create a new one"
 }
 
@@ -193,6 +195,19 @@ SELECT name || ' = ' || CASE WHEN name = 'TimeZone' THEN regexp_replace(value, '
                 j->>'daticulocale', j->>'datlocale', j->>'daticurules'))) p
         WHERE datname = current_database()) s(name, value)
     ORDER BY name COLLATE "C"
+SQL
+    own_settings_of "$1"
+}
+
+# Prints the application's settings that immutable functions of the source read. On the source, any role may have written with
+# its own value. On the target, replication has that of our session.
+own_settings_of() {
+    on_source <<SQL | "on_$1"
+SELECT DISTINCT format(\$\$SELECT %L || ' = ' || coalesce(current_setting(%1\$L, true), (SELECT min(option_value) FROM pg_db_role_setting,
+        pg_options_to_table(setconfig) WHERE '$1' = 'source' AND lower(option_name) = %1\$L
+        AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))), '(not set)');\$\$, lower(found[1]))
+    FROM $ROUTINES r, regexp_matches(CASE WHEN provolatile = 'i' AND prokind = 'f' THEN pg_get_functiondef(oid) END,
+        'current_setting\s*\(\s*''([^'']+\.[^'']+)', 'gi') found ORDER BY 1
 SQL
 }
 

@@ -4,7 +4,7 @@
 //! also depend on the time zone, although it is declared immutable. A session's path is not enough, because from Postgres 17 on,
 //! CREATE INDEX replaces it (`RestrictSearchPath` in guc.c). So the functions themselves have the users' settings during the load.
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::sql::Postgres;
 use postgres_protocol::escape::{escape_identifier as name_of, escape_literal};
 use serde::Deserialize;
@@ -31,6 +31,15 @@ const FUNCTIONS: &str = "SELECT jsonb_build_object('signature', (pg_identify_obj
     WHERE lanname NOT IN ('c', 'internal') AND nspname !~ '^pg_' AND nspname <> 'information_schema'
         AND p.oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = p.tableoid
             AND classid <> ALL ('{pg_proc,pg_rewrite,pg_policy,pg_trigger,pg_event_trigger}'::regclass[]))
+        AND p.oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND deptype = 'e')";
+/// Finds the immutable functions that read a setting with a dot, which the target does not get.
+const READERS: &str = r"SELECT format('function %s reads the setting %s', p.oid::regprocedure, found[1])
+    FROM pg_proc p, regexp_matches(CASE WHEN p.oid >= 16384 AND provolatile = 'i' AND prokind = 'f' THEN pg_get_functiondef(p.oid) END,
+        'current_setting\s*\(\s*''([^'']+\.[^'']+)', 'gi') found
+    WHERE lower(found[1]) NOT IN (SELECT lower(option_name) FROM pg_options_to_table(proconfig))
+        AND (current_setting(found[1], true) <> '' OR lower(found[1]) IN (SELECT lower(option_name)
+            FROM pg_db_role_setting, pg_options_to_table(setconfig)
+            WHERE setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))))
         AND p.oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND deptype = 'e')";
 const OTHER_SUPERUSERS: &str = "SELECT rolname::text FROM pg_roles WHERE rolsuper AND rolname <> current_user";
 
@@ -114,6 +123,14 @@ impl Computing {
         };
         self.functions.iter().filter_map(alter).collect()
     }
+}
+
+pub async fn refuse_readers_of_lost_settings(source: &Postgres) -> Result<()> {
+    let Some(reader) = source.texts(READERS, &[]).await?.pop() else { return Ok(()) };
+    Err(Error::conflict(format!(
+        "the immutable {reader}, so indexes and generated columns would get other values. Settings with a dot are not copied, because \
+         they may be secrets. On the parent, put the value into the function, or declare it STABLE if nothing stores its results"
+    )))
 }
 
 /// The application may have another role than the owner, so the paths of the other roles follow the owner's.

@@ -43,6 +43,7 @@ pub async fn run(app: &App, source: &rows::Branch, target: &rows::Branch, rules:
     let mut plans = BTreeMap::new();
     for database in globals.databases.iter().filter(|_| target.data == Data::Masked) {
         let session = tables::open(app, source, Login::administrator(database)).await?;
+        computing::refuse_readers_of_lost_settings(&session).await?;
         plans.insert(database, tables::plan(&session, database, rules).await?);
     }
 

@@ -189,6 +189,7 @@ pub const WITH_FUNCTIONS: &str = "create schema x; create extension citext schem
     create function outer_one() returns int language plpgsql immutable set search_path = y as 'begin return public.inner_one(); end';
     create table t(id int primary key check (id = outer_one()), a citext, b text generated always as (clean(a)) stored);
     create unique index on t (clean(a)); insert into t values (1, 'Mr. Bob')";
+pub const READS_SETTING: &str = "create function prefix() returns text immutable return current_setting('app.prefix', true)";
 pub const OF_FUNCTIONS: [&str; 2] = [
     "set search_path = public, x; set enable_seqscan = off;
     select b, (select string_agg(proname || proconfig::text, '') from pg_proc where pronamespace = 'public'::regnamespace)
@@ -213,6 +214,10 @@ fn indexes_generated_columns_and_views_are_computed_with_the_settings_of_the_dat
     );
     let born = json!({ "target": { "table": "events", "column": "born" }, "mask": "value", "value": "01/02/1970" });
     set_rules(platform, &project, &[born]);
+    platform.sql(&project.uri, &format!("{READS_SETTING}; alter database app set app.prefix = '{SECRET}'"));
+    let error = fails(platform, &project);
+    assert!(error.contains("public.prefix() reads the setting app.prefix") && !error.contains(SECRET), "{error}");
+    platform.sql(&project.uri, "alter function prefix stable");
     let masked = platform.branch(&project, &json!({ "name": "masked" }));
     let sql = |query| platform.sql(&masked.uri, query);
     assert_eq!(sql(OF_FUNCTIONS[0]), OF_FUNCTIONS[1]);

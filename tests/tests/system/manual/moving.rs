@@ -1,7 +1,7 @@
 //! Runs the commands of the guide on moving a database, into a project and out again, beside an application that writes.
 
 use super::{read, repository};
-use crate::control::masking::{OF_CITEXT, OF_FUNCTIONS, WITH_CITEXT, WITH_FUNCTIONS, WITHOUT_PATH};
+use crate::control::masking::{OF_CITEXT, OF_FUNCTIONS, READS_SETTING, WITH_CITEXT, WITH_FUNCTIONS, WITHOUT_PATH};
 use crate::logical::{LOGICAL, readable_by, subscriber};
 use ironpage_tests::platform::text;
 use ironpage_tests::stock::Stock;
@@ -424,4 +424,16 @@ fn functions_in_indexes_and_generated_columns_have_a_search_path_until_the_switc
     moving.run(Step::Copy, "", FOLLOWS);
     moving.run(Step::Switch, "", SWITCHED);
     assert_eq!(stock.sql_in("new", OF_FUNCTIONS[0]), OF_FUNCTIONS[1]);
+}
+
+#[test]
+fn settings_that_would_change_stored_values_stop_the_copy() {
+    let (stock, [old, new]) = stock_server("move-own-settings", "");
+    let moving = Move { platform: Platform::shared(), source: &old, target: &new };
+    stock.sql_in("old", &format!("{READS_SETTING}; create role web; alter role web set app.prefix = 'acme'"));
+    moving.refuses(Step::Copy, "target: app.prefix = (not set)");
+    stock.sql("alter database new set app.prefix = 'acme'; alter database new set array_nulls = off");
+    moving.fails(Step::Copy, ACCEPT, "would store NULL in arrays as a text");
+    stock.sql("alter database new reset array_nulls");
+    moving.run(Step::Copy, "", FOLLOWS);
 }
