@@ -91,7 +91,7 @@ pub fn run(dir: &Path, postgres_bindir: Option<&Path>) -> Result<()> {
     let programs = Programs::with_postgres(postgres_bindir)?;
     let own = Process::of(std::process::id() as i32);
     let mut monitor = ProcessMonitor::default();
-    if let Ok(cluster) = Cluster::open(dir) {
+    if let Ok(cluster) = Cluster::open_or_spare(dir) {
         ironpage_telemetry::log::set_format(cluster.settings.telemetry.log_format.unwrap_or_default());
         if cluster.has_units() {
             // systemd has started this process, perhaps at boot.
@@ -102,8 +102,13 @@ pub fn run(dir: &Path, postgres_bindir: Option<&Path>) -> Result<()> {
         if let Woken::Signal(_) = signals.wait(None, LOOK_EVERY) {
             return Ok(());
         }
-        if Cluster::open(dir).is_err() {
-            return Ok(());
+        match Cluster::open_or_spare(dir) {
+            Ok(_) => {}
+            Err(Error::NoCluster(_)) => return Ok(()),
+            Err(error) => {
+                log::write(log::Level::Error, &format!("the process monitor ends: {error}"));
+                return Ok(());
+            }
         }
         // The command that started this process writes `keeper.json`, and holds the lock until then. So read that file under the
         // lock, and also the settings, which the process monitor may write.
@@ -111,7 +116,7 @@ pub fn run(dir: &Path, postgres_bindir: Option<&Path>) -> Result<()> {
             monitor.look_beside_command(dir, &programs);
             continue;
         };
-        let Ok(mut cluster) = Cluster::open(dir) else { return Ok(()) };
+        let Ok(mut cluster) = Cluster::open_or_spare(dir) else { return Ok(()) };
         if running(&cluster)? != own {
             return Ok(());
         }
@@ -186,12 +191,12 @@ impl ProcessMonitor {
     /// Restarts daemons and services while a command holds the cluster's lock, unless that command starts or stops them itself.
     pub fn look_beside_command(&mut self, dir: &Path, programs: &Programs) {
         // Taking the lock creates its file, and `destroy` could then not remove the directory.
-        if !Cluster::open(dir).is_ok_and(|cluster| ProcessMonitor::is_ours(&cluster)) {
+        if !Cluster::open_or_spare(dir).is_ok_and(|cluster| ProcessMonitor::is_ours(&cluster)) {
             return;
         }
         // The first start of a daemon in the cluster of an earlier release writes `cluster.json`, which needs the cluster's lock.
         if let Some(_lock) = Cluster::try_lock_restarts(dir)
-            && let Ok(mut cluster) = Cluster::open(dir)
+            && let Ok(mut cluster) = Cluster::open_or_spare(dir)
             && ProcessMonitor::is_ours(&cluster)
             && !cluster.is_of_earlier_release()
         {

@@ -602,13 +602,13 @@ fn stay(cluster: &Cluster, programs: &Programs, mut monitor: Option<ProcessMonit
         if let Woken::Signal(_) = signals.wait(None, LOOK_EVERY) {
             progress::line("stopping");
             let _lock = Cluster::lock(&cluster.dir)?;
-            return down::down(&Cluster::open(&cluster.dir)?);
+            return down::down(&Cluster::open_or_spare(&cluster.dir)?);
         }
         // Other commands may have started or stopped something meanwhile, so read the cluster's files again.
-        let Ok(now) = Cluster::open(&cluster.dir) else { return Ok(()) };
+        let Ok(now) = Cluster::open_or_spare(&cluster.dir) else { return Ok(()) };
         if let Some(monitor) = &mut monitor
             && let Some(_lock) = Cluster::try_lock(&now.dir)?
-            && let Ok(mut locked) = Cluster::open(&now.dir)
+            && let Ok(mut locked) = Cluster::open_or_spare(&now.dir)
             && ProcessMonitor::is_ours(&locked)
         {
             monitor.look(&mut locked, programs);

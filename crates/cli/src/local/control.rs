@@ -12,7 +12,8 @@ use std::path::Path;
 
 pub fn run(dir: &Path, subcommand: &Command) -> Result<()> {
     let open = || -> Result<Cluster> {
-        let cluster = Cluster::open(dir)?;
+        let is_service = matches!(subcommand, Command::Agent { .. } | Command::Suspend);
+        let cluster = if is_service { Cluster::open_or_spare(dir)? } else { Cluster::open(dir)? };
         cluster.machine().control()?;
         Ok(cluster)
     };

@@ -53,7 +53,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     {
         return Ok(code);
     }
-    if let Some(cluster) = Cluster::open(dir).ok().filter(|_| arguments.subcommand.logs_in()) {
+    if let Some(cluster) = Cluster::open_or_spare(dir).ok().filter(|_| arguments.subcommand.logs_in()) {
         cluster.log_in()?;
     }
     let named = arguments.tenant.as_deref().unwrap_or(MAIN);

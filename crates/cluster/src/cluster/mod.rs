@@ -37,6 +37,7 @@ use std::fs::{self, DirBuilder};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use storage::OnDamage;
 
 /// Further safekeepers take the offsets of endpoints, from the top.
 const SAFEKEEPER_OFFSETS: [u16; 7] = [1, 2, 3, 6, 7, 8, 9];
@@ -68,24 +69,36 @@ impl Cluster {
     /// Opens the cluster in `dir`. Refuses a copy of another cluster's directory until `copied::make_independent` has made it a
     /// cluster of its own.
     pub fn open(dir: &Path) -> Result<Cluster> {
-        let mut cluster = Cluster::read(dir)?;
-        let here = DirIdentity::of(&cluster.dir)?;
-        let settings = &mut cluster.settings;
-        if !settings.place.is(&here) {
-            return Err(Error::Copied { dir: cluster.dir, from: std::mem::take(&mut settings.place.dir) });
-        }
-        if settings.compute_dir == settings.place.dir {
-            settings.compute_dir.clone_from(&cluster.dir);
-        }
-        settings.place = here;
-        Ok(cluster)
+        Cluster::read(dir)?.placed()
+    }
+
+    /// Like [`Cluster::open`], but takes the spare if `cluster.json` needs a repair. The processes that keep the cluster running use this.
+    pub fn open_or_spare(dir: &Path) -> Result<Cluster> {
+        Cluster::load(dir, OnDamage::UseSpare)?.placed()
     }
 
     pub fn read(dir: &Path) -> Result<Cluster> {
+        Cluster::load(dir, OnDamage::Refuse)
+    }
+
+    fn placed(mut self) -> Result<Cluster> {
+        let here = DirIdentity::of(&self.dir)?;
+        let settings = &mut self.settings;
+        if !settings.place.is(&here) {
+            return Err(Error::Copied { dir: self.dir, from: std::mem::take(&mut settings.place.dir) });
+        }
+        if settings.compute_dir == settings.place.dir {
+            settings.compute_dir.clone_from(&self.dir);
+        }
+        settings.place = here;
+        Ok(self)
+    }
+
+    fn load(dir: &Path, on_damage: OnDamage) -> Result<Cluster> {
         let missing = || if Member::is_in(dir) { Error::Joined } else { Error::NoCluster(dir.to_path_buf()) };
         let dir = fs::canonicalize(dir).map_err(|_| missing())?;
         let path = dir.join(storage::SETTINGS_FILE);
-        let mut settings = storage::read(&dir)?.ok_or_else(missing)?;
+        let mut settings = storage::read(&dir, on_damage)?.ok_or_else(missing)?;
         if !(FORMAT_WITHOUT_BUCKET..=FORMAT_WITH_KEY).contains(&settings.format) {
             let why =
                 format!("it has format {}, this release reads {FORMAT_WITHOUT_BUCKET} to {FORMAT_WITH_KEY}", settings.format);

@@ -1,7 +1,8 @@
 //! Reads and writes `cluster.json`, and keeps a second copy of it.
 //!
 //! Each write has a checksum and the next revision. So a damaged `cluster.json` is refused, and so is an earlier one that somebody has
-//! put back: it may name a bucket or safekeepers that the cluster has left. Earlier releases write neither field.
+//! put back: it may name a bucket or safekeepers that the cluster has left. Earlier releases write neither field. Commands refuse such a
+//! file, so that the operator learns of it, and no edit is silently ignored. Services go on with the spare.
 
 use crate::error::{Error, Result};
 use crate::settings::file::Settings;
@@ -23,11 +24,19 @@ struct Stored {
     settings: Settings,
 }
 
+/// What to do if only the spare has the current settings.
+#[derive(Clone, Copy)]
+pub(super) enum OnDamage {
+    Refuse,
+    UseSpare,
+}
+
 /// `None` if the directory has no cluster.
-pub(super) fn read(dir: &Path) -> Result<Option<Settings>> {
+pub(super) fn read(dir: &Path, on_damage: OnDamage) -> Result<Option<Settings>> {
     // The spare is written last and read first, so it is never ahead because of a concurrent write.
     let (path, spare_path) = (dir.join(SETTINGS_FILE), dir.join(SPARE_FILE));
-    let what = match (load(&spare_path).ok().flatten(), load(&path)) {
+    let spare = load(&spare_path).ok().flatten();
+    let what = match (&spare, load(&path)) {
         (Some(_), Ok(None)) => "is missing".into(),
         (Some(_), Err(EndpointError::Damaged { why, .. })) => format!("is damaged: {why}"),
         (Some(spare), Ok(Some(own))) if spare.settings.place.dir == dir && own.settings.place.dir != dir => {
@@ -36,6 +45,9 @@ pub(super) fn read(dir: &Path) -> Result<Option<Settings>> {
         (Some(spare), Ok(Some(own))) if own.revision.is_some() && own.revision < spare.revision => "is an outdated copy".into(),
         (_, own) => return Ok(own?.map(|own| own.settings)),
     };
+    if let OnDamage::UseSpare = on_damage {
+        return Ok(spare.map(|spare| spare.settings));
+    }
     let (path, spare) = (path.display(), spare_path.display());
     Err(Error::Refused(format!("{path} {what}. Copy {spare} to it, which has the current settings, and run `ironpage up`")))
 }

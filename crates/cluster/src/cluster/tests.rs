@@ -78,6 +78,7 @@ fn outdated_and_damaged_settings_are_refused_until_the_spare_replaces_them() {
         bytes.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).unwrap();
         let said = Cluster::open(&cluster.dir).unwrap_err().to_string();
         assert!(said.contains(what) && said.contains("cluster.spare.json"), "{said}");
+        assert_eq!(Cluster::open_or_spare(&cluster.dir).unwrap(), cluster);
         fs::copy(&spare, &path).unwrap();
         assert_eq!(Cluster::open(&cluster.dir).unwrap(), cluster);
     }

@@ -89,7 +89,7 @@ pub(crate) fn notes(reports: &[Report]) -> Vec<String> {
 /// The agent gets the settings anew for each request, so it sees changes of the safekeepers.
 pub fn run_agent(cluster: &Cluster, postgres_bindir: Option<&Path>) -> Result<()> {
     let dir = cluster.dir.clone();
-    let source = Arc::new(move || Cluster::open(&dir).map(|cluster| cluster.machine()).map_err(Error::into_endpoint));
+    let source = Arc::new(move || Cluster::open_or_spare(&dir).map(|cluster| cluster.machine()).map_err(Error::into_endpoint));
     let dir = cluster.dir.clone();
     let followers = Box::new(move |tenant: &str| following(&dir, tenant).map_err(Error::into_endpoint));
     Ok(daemon::run(source, followers, postgres_bindir, || cluster.make_directories().map_err(Error::into_endpoint))?)
@@ -97,6 +97,6 @@ pub fn run_agent(cluster: &Cluster, postgres_bindir: Option<&Path>) -> Result<()
 
 fn following(dir: &Path, tenant: &str) -> Result<Option<Following>> {
     check_name(tenant)?;
-    let follower = Follower::of(&Cluster::open(dir)?, tenant);
+    let follower = Follower::of(&Cluster::open_or_spare(dir)?, tenant);
     Ok(follower.settings()?.map(|settings| Following { branch: settings.branch, why_behind: follower.why_behind() }))
 }

@@ -31,7 +31,7 @@ pub struct Places {
 
 impl Places {
     pub fn of(dir: &Path) -> Places {
-        let (cluster, mut local) = (Cluster::open(dir).ok(), vec![dir.to_path_buf()]);
+        let (cluster, mut local) = (Cluster::open_or_spare(dir).ok(), vec![dir.to_path_buf()]);
         let bucket = cluster.as_ref().and_then(|cluster| crate::installed::bucket_location(cluster).ok()?);
         let mut lost = Vec::new();
         if let Some(cluster) = &cluster {

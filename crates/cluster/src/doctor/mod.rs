@@ -4,6 +4,8 @@ mod disks;
 
 use crate::cluster::{Cluster, DEFAULT_PORT_BASE, DEVICE_MODEL};
 use crate::daemons;
+use crate::error::Error;
+use ironpage_endpoint::Error as EndpointError;
 use ironpage_endpoint::installed::{self, Server, pg_config, server_version};
 use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::state::State;
@@ -175,8 +177,18 @@ fn programs() -> Finding {
     }
 }
 
+/// Reports only a `cluster.json` that needs a repair.
+fn settings(dir: &Path) -> Option<Finding> {
+    match Cluster::read(dir) {
+        Err(error @ (Error::Refused(_) | Error::Endpoint(EndpointError::Damaged { .. }))) => {
+            Some(fail("settings", error.to_string()))
+        }
+        _ => None,
+    }
+}
+
 fn ports(dir: &Path) -> Vec<Finding> {
-    let Ok(cluster) = Cluster::open(dir) else {
+    let Ok(cluster) = Cluster::open_or_spare(dir) else {
         let base = DEFAULT_PORT_BASE;
         return match (base..base + 6).find_map(|port| port::check_free(port, "a new cluster").err()) {
             Some(error) => vec![warn("ports", error.to_string())],
@@ -209,6 +221,7 @@ pub fn examine(dir: &Path) -> Vec<Finding> {
     findings.extend(places.encryption());
     findings.extend(postgres());
     findings.push(programs());
+    findings.extend(settings(dir));
     findings.extend(ports(dir));
     findings
 }

@@ -88,7 +88,7 @@ pub fn supervise(dir: &Path, name: &str, postgres_bindir: Option<&Path>, begin: 
     let (dir, name) = (dir.to_path_buf(), name.to_string());
     let specification = move || {
         let find = || {
-            let cluster = Cluster::open(&dir)?;
+            let cluster = Cluster::open_or_spare(&dir)?;
             let hosted = hosted::find(&cluster.machine(), &name)?;
             Ok(cluster.machine().specification(hosted.as_ref().map_or_else(|| cluster.endpoint(&name), Ok)?))
         };

@@ -224,6 +224,29 @@ fn processes_whose_pid_files_were_emptied_are_still_shown_and_stopped() {
 }
 
 #[test]
+fn logins_and_restarts_go_on_while_cluster_json_is_damaged() {
+    let platform = Platform::up("damaged-settings", &[]);
+    let (cluster, project) = (&platform.cluster, platform.project("shop"));
+    // This leaves a process monitor behind.
+    cluster.must(&["up", "--detach"]);
+    platform.sql(&project.uri, "create table t as select 1");
+    let victims = [cluster.nth("pageserver", 0), cluster.process("agent", "agent")];
+    let [file, spare] = ["cluster.json", "cluster.spare.json"].map(|name| cluster.dir.join(name));
+    fs::write(&file, "{").unwrap();
+    assert_eq!(platform.sql(&project.uri, "table t"), "1");
+    platform.suspend(&project);
+    victims.iter().for_each(|process| cluster.kill(process));
+    wait_until("the endpoint wakes", 2 * MINUTE, || platform.try_sql(&project.uri, "table t").is_ok_and(|rows| rows == "1"));
+    for command in ["status", "doctor"] {
+        let output = cluster.ironpage(&[command]);
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!output.status.success() && said.contains("cluster.spare.json to it"), "{said}");
+    }
+    fs::copy(spare, file).unwrap();
+    wait_until("all is well", MINUTE, || cluster.ironpage(&["status", "--check"]).status.success());
+}
+
+#[test]
 fn the_control_plane_serves_the_metrics_of_the_proxy_and_the_agent() {
     let platform = Platform::up("service-metrics", &[]);
     let project = platform.project("counted");
