@@ -118,8 +118,7 @@ fn statement(table: &Table, condition: Option<&str>, form: &Fields) -> Result<(S
 
 impl Input<'_> {
     fn of(column: &Column, value: Option<String>) -> Input<'_> {
-        let is_too_long = value.as_ref().is_some_and(|value| value.chars().nth(EDITED_CHARACTERS_MAX).is_some());
-        let was = (!column.is_computed && !is_too_long).then(|| fingerprint(value.as_deref()));
+        let was = obstacle(column, value.as_deref().unwrap_or_default()).is_none().then(|| fingerprint(value.as_deref()));
         let has_crlf = value.as_ref().is_some_and(|value| value.contains("\r\n"));
         Input { column, id: id_of(column), is_null: value.is_none(), text: value.unwrap_or_default(), was, has_crlf }
     }
@@ -144,6 +143,19 @@ impl Input<'_> {
         let value = (!self.is_null || is_filled).then_some(self.text.as_str());
         let literal = |value: &str| escape_literal(&value.replace('\n', if self.has_crlf { "\r\n" } else { "\n" }));
         (self.was.as_deref() != Some(&fingerprint(value))).then(|| value.map_or("NULL".into(), literal))
+    }
+}
+
+/// Why the form cannot change this value.
+fn obstacle(column: &Column, value: &str) -> Option<&'static str> {
+    if column.is_computed {
+        Some("computed")
+    } else if value.chars().nth(EDITED_CHARACTERS_MAX).is_some() {
+        Some("too long to be shown whole or changed here")
+    } else if value.contains('\r') && value.replace("\r\n", "").contains(['\r', '\n']) {
+        Some("cannot be changed here, because the browser would alter its line breaks")
+    } else {
+        None
     }
 }
 

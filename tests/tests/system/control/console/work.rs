@@ -136,6 +136,22 @@ fn completion_quotes_keywords_and_doubles_quotes() {
 }
 
 #[test]
+fn the_table_browser_does_not_edit_values_whose_line_breaks_a_browser_would_alter() {
+    let (platform, project, mut browser) = begin("line-breaks", Hands::Mouse);
+    let values = r"1 as id, e'a\nb' as lf, e'a\r\nb' as crlf, e'a\nb\r\nc' as mixed, e'a\rb' as cr";
+    platform.sql(&project.uri, &format!("create table breaks as select {values}; alter table breaks add primary key (id)"));
+    browser.go("Tables");
+    browser.go("breaks");
+    let link = browser.eval("document.querySelector('tbody a').href");
+    browser.open(text(&link));
+    browser.shows("the browser would alter its line breaks");
+    browser.eval("document.querySelectorAll('textarea').forEach(it => it.value += '0')");
+    browser.go("Save the row");
+    let row = platform.sql(&project.uri, "select to_json(array[lf, crlf, mixed, cr]) from breaks");
+    assert_eq!(row, r#"["a\nb0","a\r\nb0","a\nb\r\nc","a\rb"]"#);
+}
+
+#[test]
 fn the_table_browser_filters_sorts_and_changes_only_what_was_edited() {
     let (platform, project, mut browser) = begin("browser", Hands::Mouse);
     let table = r#""o'r"" <b>""#;
