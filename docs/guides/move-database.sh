@@ -182,7 +182,7 @@ SQL
 # Prints what decides the results of queries and is in no dump, with one spelling for equal values.
 settings_of() {
     "on_$1" <<'SQL'
-\set names '\'{TimeZone,DateStyle,IntervalStyle,lc_monetary,lc_numeric,lc_time,search_path,default_text_search_config,default_transaction_isolation,standard_conforming_strings,bytea_output,array_nulls}\''
+\set names '\'{TimeZone,DateStyle,IntervalStyle,lc_monetary,lc_numeric,lc_time,search_path,default_text_search_config,default_transaction_isolation,standard_conforming_strings,bytea_output,array_nulls,extra_float_digits,timezone_abbreviations,transform_null_equals,xmlbinary,xmloption}\''
 SELECT name || ' = ' || CASE WHEN name = 'TimeZone' THEN regexp_replace(value, '^(Etc/)?(UTC|GMT)$', 'UTC')
         WHEN name ~ '^lc_(monetary|numeric|time)' AND value ~ '^(C|POSIX)(\.|$)' THEN 'C'
         ELSE regexp_replace(regexp_replace(value, '\.utf-?8', '.UTF-8', 'i'), '^POSIX$', 'C') END
@@ -196,18 +196,29 @@ SELECT name || ' = ' || CASE WHEN name = 'TimeZone' THEN regexp_replace(value, '
         WHERE datname = current_database()) s(name, value)
     ORDER BY name COLLATE "C"
 SQL
-    own_settings_of "$1"
 }
 
-# Prints the application's settings that immutable functions of the source read. On the source, any role may have written with
-# its own value. On the target, replication has that of our session.
+# Prints the names of the settings with a dot that the source's definitions read, with commas between them.
+names_in_definitions() {
+    dump_definitions | { LC_ALL=C grep -azoiE "current_setting\s*\(\s*'+\w+(\.\w+)+" || [ $? = 1 ]; } | sed -z "s/.*'//" | tr '\0' ,
+}
+
+# Prints the settings with a dot that the source's database or roles have, or that are among the names $2. Immutable functions need
+# more: on the source, any role may have written with its own value, and on the target, replication has that of our session.
 own_settings_of() {
+    local choices="pg_db_role_setting, pg_options_to_table(setconfig)
+        WHERE setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))"
     on_source <<SQL | "on_$1"
-SELECT DISTINCT format(\$\$SELECT %L || ' = ' || coalesce(current_setting(%1\$L, true), (SELECT min(option_value) FROM pg_db_role_setting,
-        pg_options_to_table(setconfig) WHERE '$1' = 'source' AND lower(option_name) = %1\$L
-        AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))), '(not set)');\$\$, lower(found[1]))
-    FROM $ROUTINES r, regexp_matches(CASE WHEN provolatile = 'i' AND prokind = 'f' THEN pg_get_functiondef(oid) END,
-        'current_setting\s*\(\s*''([^'']+\.[^'']+)', 'gi') found ORDER BY 1
+SELECT format(\$\$SELECT %L || ' = ' || coalesce(current_setting(%1\$L, true),
+            (SELECT min(option_value) FROM $choices AND lower(option_name) = %1\$L AND %L), '(not set)');
+        SELECT concat(%1\$L, ' of role ', setrole::regrole, ' = ', option_value) COLLATE "C"
+            FROM $choices AND lower(option_name) = %1\$L AND setrole >= 16384 ORDER BY 1;\$\$, lower(name), bool_or(is_stored) AND '$1' = 'source')
+    FROM (SELECT found[1], true FROM $ROUTINES r, regexp_matches(CASE WHEN provolatile = 'i' AND prokind = 'f' THEN pg_get_functiondef(oid) END,
+            'current_setting\s*\(\s*''([^'']+\.[^'']+)', 'gi') found
+        UNION SELECT option_name, false FROM $choices AND (setrole = 0 OR setrole >= 16384)
+            AND option_name !~* '^(auto_explain|ironpage|pg_stat_statements|pgaudit)\.'
+        UNION SELECT string_to_table('$2', ','), false) s(name, is_stored)
+    WHERE name ~ '\.' GROUP BY lower(name) ORDER BY 1
 SQL
 }
 
@@ -215,9 +226,10 @@ SQL
 differences() { diff <(echo "$1") <(echo "$2") | sed -n 's/^</  source:/p; s/^>/  target:/p' | sort -s -k2,2 || true; }
 
 check_settings() {
-    local source target
-    source=$(settings_of source)
-    target=$(settings_of target)
+    local source target names
+    names=$(names_in_definitions)
+    source=$(settings_of source && own_settings_of source "$names")
+    target=$(settings_of target && own_settings_of target "$names")
     [ "$source" != "$target" ] || return 0
     say 'These settings differ, so queries can give other results on the target:' "$(differences "$source" "$target")"
     $accepts_differences || fail "the target's settings are not the source's" \

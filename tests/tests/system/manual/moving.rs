@@ -248,7 +248,7 @@ fn a_failed_copy_changes_nothing_or_can_be_continued() {
     stock.sql("alter database new set app.small = on");
     sql("begin; select pg_current_xact_id(); prepare transaction 'open'");
     std::thread::scope(|scope| {
-        scope.spawn(|| moving.refuses(Step::Copy, "Run copy again to go on."));
+        scope.spawn(|| moving.fails(Step::Copy, ACCEPT, "Run copy again to go on."));
         wait_until("the slot waits for the open transaction", MINUTE, || stock.sql(SLOTS) == "1");
         let second = moving.try_with(Step::GiveUp, "");
         stock.sql("select pg_cancel_backend(active_pid) from pg_replication_slots");
@@ -435,5 +435,21 @@ fn settings_that_would_change_stored_values_stop_the_copy() {
     stock.sql("alter database new set app.prefix = 'acme'; alter database new set array_nulls = off");
     moving.fails(Step::Copy, ACCEPT, "would store NULL in arrays as a text");
     stock.sql("alter database new reset array_nulls");
+    moving.run(Step::Copy, "", FOLLOWS);
+}
+
+#[test]
+fn settings_of_the_application_that_the_target_lacks_stop_the_copy() {
+    let (stock, [old, new]) = stock_server("move-tenant-settings", "");
+    let moving = Move { platform: Platform::shared(), source: &old, target: &new };
+    stock.sql_in("old", "create table t(id int primary key, tenant text default current_setting('App.Tenant', true))");
+    stock.sql("create role web; alter role web in database old set app.zone = 'eu'; alter database old set app.vat = 19");
+    stock.sql("alter database old set auto_explain.log_min_duration = 5; alter database new set app.tenant = 1");
+    let said = String::from_utf8(moving.try_with(Step::Copy, "").stderr).unwrap();
+    for line in ["source: app.zone of role web = eu", "source: app.vat = 19", "source: app.tenant = (not set)"] {
+        assert!(said.contains(line), "{said}");
+    }
+    stock.sql("alter role web in database new set app.zone = 'eu'; alter database new set app.vat = 19");
+    stock.sql("alter database new reset app.tenant");
     moving.run(Step::Copy, "", FOLLOWS);
 }
