@@ -101,11 +101,12 @@ find_move() {
 
 dump_definitions() { pg_dump -d "$SOURCE" -w --schema-only --no-publications --no-subscriptions --no-tablespaces --exclude-schema=ironpage_move "$@"; }
 
-# Changes with every definition on the source, except those that the switch adds. A dump does not show that a table was
-# replaced, or rewritten with ALTER COLUMN ... USING, but both write new rows into pg_attribute.
+# Changes with every definition and compared setting of the source, except those that the switch adds. A dump does not show that a
+# table was replaced, or rewritten with ALTER COLUMN ... USING, but both write new rows into pg_attribute.
 fingerprint() {
     {
-        dump_definitions | LC_ALL=C grep -avE '^(--|$|\\(un)?restrict )| TRIGGER ironpage_move( |;)' &&
+        dump_definitions >"$scratch/definitions.sql" && settings_of source && own_settings_of source &&
+            LC_ALL=C grep -avE '^(--|$|\\(un)?restrict )| TRIGGER ironpage_move( |;)' "$scratch/definitions.sql" &&
             on_source "SELECT id, attnum, a.xmin FROM :relations r JOIN pg_attribute a ON attrelid = id WHERE kind = 'r' ORDER BY 1, 2"
     } | sha256sum | cut -c1-64
 }
@@ -198,16 +199,17 @@ SELECT name || ' = ' || CASE WHEN name = 'TimeZone' THEN regexp_replace(value, '
 SQL
 }
 
-# Prints the names of the settings with a dot that the source's definitions read, with commas between them.
+# Prints the names of the settings with a dot that the dump of the last `fingerprint` reads, with commas between them.
 names_in_definitions() {
-    dump_definitions | { LC_ALL=C grep -azoiE "current_setting\s*\(\s*'+\w+(\.\w+)+" || [ $? = 1 ]; } | sed -z "s/.*'//" | tr '\0' ,
+    { LC_ALL=C grep -azoiE "current_setting\s*\(\s*'+\w+(\.\w+)+" "$scratch/definitions.sql" || [ $? = 1 ]; } | sed -z "s/.*'//" | tr '\0' ,
 }
 
-# Prints the settings with a dot that the source's database or roles have, or that are among the names $2. Immutable functions need
+# Prints the settings with a dot that the source's database or roles have, or that its definitions read. Immutable functions need
 # more: on the source, any role may have written with its own value, and on the target, replication has that of our session.
 own_settings_of() {
-    local choices="pg_db_role_setting, pg_options_to_table(setconfig)
+    local names choices="pg_db_role_setting, pg_options_to_table(setconfig)
         WHERE setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))"
+    names=$(names_in_definitions) || return
     on_source <<SQL | "on_$1"
 SELECT format(\$\$SELECT %L || ' = ' || coalesce(current_setting(%1\$L, true),
             (SELECT min(option_value) FROM $choices AND lower(option_name) = %1\$L AND %L), '(not set)');
@@ -217,7 +219,7 @@ SELECT format(\$\$SELECT %L || ' = ' || coalesce(current_setting(%1\$L, true),
             'current_setting\s*\(\s*''([^'']+\.[^'']+)', 'gi') found
         UNION SELECT option_name, false FROM $choices AND (setrole = 0 OR setrole >= 16384)
             AND option_name !~* '^(auto_explain|ironpage|pg_stat_statements|pgaudit)\.'
-        UNION SELECT string_to_table('$2', ','), false) s(name, is_stored)
+        UNION SELECT string_to_table('$names', ','), false) s(name, is_stored)
     WHERE name ~ '\.' GROUP BY lower(name) ORDER BY 1
 SQL
 }
@@ -226,10 +228,9 @@ SQL
 differences() { diff <(echo "$1") <(echo "$2") | sed -n 's/^</  source:/p; s/^>/  target:/p' | sort -s -k2,2 || true; }
 
 check_settings() {
-    local source target names
-    names=$(names_in_definitions)
-    source=$(settings_of source && own_settings_of source "$names")
-    target=$(settings_of target && own_settings_of target "$names")
+    local source target
+    source=$(settings_of source && own_settings_of source)
+    target=$(settings_of target && own_settings_of target)
     [ "$source" != "$target" ] || return 0
     say 'These settings differ, so queries can give other results on the target:' "$(differences "$source" "$target")"
     $accepts_differences || fail "the target's settings are not the source's" \
@@ -447,7 +448,7 @@ check_target_is_complete() {
     ! $accepts_differences || return 0
     definitions=$(fingerprint)
     require source "SELECT obj_description(oid, 'pg_publication') = '$definitions' FROM pg_publication WHERE pubname = 'ironpage_move'" \
-        'definitions on the source have changed since the copy began, or this pg_dump has another version' \
+        'settings or definitions on the source have changed since the copy began, or this pg_dump has another version' \
         'Run give-up, and copy into a new database. If you have made the same changes on the target, pass --accept-differences, which compares all rows.'
 }
 

@@ -439,7 +439,7 @@ fn settings_that_would_change_stored_values_stop_the_copy() {
 }
 
 #[test]
-fn settings_of_the_application_that_the_target_lacks_stop_the_copy() {
+fn settings_of_the_application_that_the_target_lacks_stop_the_copy_and_the_switch() {
     let (stock, [old, new]) = stock_server("move-tenant-settings", "");
     let moving = Move { platform: Platform::shared(), source: &old, target: &new };
     stock.sql_in("old", "create table t(id int primary key, tenant text default current_setting('App.Tenant', true))");
@@ -452,4 +452,8 @@ fn settings_of_the_application_that_the_target_lacks_stop_the_copy() {
     stock.sql("alter role web in database new set app.zone = 'eu'; alter database new set app.vat = 19");
     stock.sql("alter database new reset app.tenant");
     moving.run(Step::Copy, "", FOLLOWS);
+    stock.sql("alter database old set app.vat = 7");
+    moving.refuses(Step::Switch, "settings or definitions on the source have changed");
+    stock.sql("alter database old set app.vat = 19");
+    moving.run(Step::Switch, "", SWITCHED);
 }
