@@ -30,7 +30,9 @@ pub enum Error {
         "{dir} is a copy of the cluster in {from}: `ironpage --dir {dir} up` makes it a cluster of its own, with other ports (`--port-base N`) if both are to run"
     )]
     Copied { dir: PathBuf, from: PathBuf },
-    #[error("{0} has files but no cluster.json, so it is not an Ironpage cluster: choose another directory with `--dir DIR`")]
+    #[error(
+        "{0} has files but no cluster.json, so it is not an Ironpage cluster: choose another directory with `--dir DIR`. If a cluster has lost that file, put a copy back, or restore the cluster from its bucket"
+    )]
     ForeignDirectory(PathBuf),
     #[error(
         "the cluster in {dir} belongs to {owner}, and files that another user creates there would lock {owner} out: run `sudo -u {owner} ironpage ...`"

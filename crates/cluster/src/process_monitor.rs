@@ -102,13 +102,9 @@ pub fn run(dir: &Path, postgres_bindir: Option<&Path>) -> Result<()> {
         if let Woken::Signal(_) = signals.wait(None, LOOK_EVERY) {
             return Ok(());
         }
-        match Cluster::open_or_spare(dir) {
-            Ok(_) => {}
-            Err(Error::NoCluster(_)) => return Ok(()),
-            Err(error) => {
-                log::write(log::Level::Error, &format!("the process monitor ends: {error}"));
-                return Ok(());
-            }
+        if let Err(error) = Cluster::open_or_spare(dir) {
+            log::write(log::Level::Error, &last_words(&error));
+            return Ok(());
         }
         // The command that started this process writes `keeper.json`, and holds the lock until then. So read that file under the
         // lock, and also the settings, which the process monitor may write.
@@ -122,6 +118,12 @@ pub fn run(dir: &Path, postgres_bindir: Option<&Path>) -> Result<()> {
         }
         monitor.look(&mut cluster, &programs);
     }
+}
+
+/// What the process monitor says when it ends because it cannot open its cluster.
+pub(crate) fn last_words(error: &Error) -> String {
+    let why = if let Error::NoCluster(_) = error { "cluster.json and its spare are gone".into() } else { error.to_string() };
+    format!("processes that die are no longer restarted: {why}")
 }
 
 /// Which processes were restarted, and how often.

@@ -605,7 +605,9 @@ fn stay(cluster: &Cluster, programs: &Programs, mut monitor: Option<ProcessMonit
             return down::down(&Cluster::open_or_spare(&cluster.dir)?);
         }
         // Other commands may have started or stopped something meanwhile, so read the cluster's files again.
-        let Ok(now) = Cluster::open_or_spare(&cluster.dir) else { return Ok(()) };
+        let opened =
+            Cluster::open_or_spare(&cluster.dir).inspect_err(|error| progress::line(&process_monitor::last_words(error)));
+        let Ok(now) = opened else { return Ok(()) };
         if let Some(monitor) = &mut monitor
             && let Some(_lock) = Cluster::try_lock(&now.dir)?
             && let Ok(mut locked) = Cluster::open_or_spare(&now.dir)

@@ -68,6 +68,8 @@ fn daemons_know_a_disk_that_was_measured() {
     let advice = format!("--model {}` measures", model.display());
     assert!(doctor().contains(&advice), "{}", doctor());
     std::fs::create_dir_all(&cluster.dir).unwrap();
+    std::fs::write(&model, "junk").unwrap();
+    assert!(doctor().contains("no daemon starts until you replace or delete this file"), "{}", doctor());
     std::fs::write(&model, DEVICE_MODEL).unwrap();
     assert!(!doctor().contains(&advice), "{}", doctor());
     cluster.start();

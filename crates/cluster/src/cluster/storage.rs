@@ -52,6 +52,12 @@ pub(super) fn read(dir: &Path, on_damage: OnDamage) -> Result<Option<Settings>> 
     Err(Error::Refused(format!("{path} {what}. Copy {spare} to it, which has the current settings, and run `ironpage up`")))
 }
 
+/// Whether the spare could replace `cluster.json`.
+pub(crate) fn has_spare(dir: &Path) -> bool {
+    let [own, spare] = [SETTINGS_FILE, SPARE_FILE].map(|name| Some(load(&dir.join(name)).ok()??.settings));
+    spare.is_some() && spare == own
+}
+
 pub(super) fn write(dir: &Path, settings: &Settings) -> Result<()> {
     let (path, spare) = (dir.join(SETTINGS_FILE), dir.join(SPARE_FILE));
     let last = [&path, &spare].into_iter().filter_map(|path| load(path).ok()??.revision).max();

@@ -2,7 +2,7 @@
 
 mod disks;
 
-use crate::cluster::{Cluster, DEFAULT_PORT_BASE, DEVICE_MODEL};
+use crate::cluster::{Cluster, DEFAULT_PORT_BASE, DEVICE_MODEL, storage};
 use crate::daemons;
 use crate::error::Error;
 use ironpage_endpoint::Error as EndpointError;
@@ -11,6 +11,7 @@ use ironpage_endpoint::programs::Programs;
 use ironpage_endpoint::state::State;
 use ironpage_endpoint::user::Owner;
 use ironpage_endpoint::{port, sys};
+use ironpage_io::sched::DeviceModel;
 use ironpage_layout::postgres::version::release_in_words;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -113,7 +114,10 @@ fn device_model(dir: &Path) -> Finding {
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_path_buf());
     let model = dir.join(DEVICE_MODEL);
     if model.exists() {
-        return ok("device model", format!("{}, which daemons read when they start", model.display()));
+        return match DeviceModel::load(&model) {
+            Ok(_) => ok("device model", format!("{}, which daemons read when they start", model.display())),
+            Err(error) => fail("device model", format!("no daemon starts until you replace or delete this file: {error}")),
+        };
     }
     let text = format!(
         "none: background I/O is limited as for a modest disk. `ironpage-bench hw --only disk --dir {} --model {}` measures this one",
@@ -177,14 +181,21 @@ fn programs() -> Finding {
     }
 }
 
-/// Reports only a `cluster.json` that needs a repair.
+/// Reports only a `cluster.json` or a spare that needs a repair.
 fn settings(dir: &Path) -> Option<Finding> {
-    match Cluster::read(dir) {
-        Err(error @ (Error::Refused(_) | Error::Endpoint(EndpointError::Damaged { .. }))) => {
-            Some(fail("settings", error.to_string()))
+    let was_cluster = ["run/keeper.json", "pageserver-1"].iter().any(|name| dir.join(name).exists());
+    let text = match Cluster::read(dir) {
+        Ok(cluster) => {
+            let text = "cluster.spare.json is missing, damaged or outdated: `ironpage up --detach` writes it again";
+            return (!storage::has_spare(&cluster.dir)).then(|| warn("settings", text));
         }
-        _ => None,
-    }
+        Err(Error::NoCluster(_)) if was_cluster => {
+            "cluster.json and its spare are gone: put a copy back, or restore the cluster from its bucket".into()
+        }
+        Err(error @ (Error::Refused(_) | Error::Endpoint(EndpointError::Damaged { .. }))) => error.to_string(),
+        Err(_) => return None,
+    };
+    Some(fail("settings", text))
 }
 
 fn ports(dir: &Path) -> Vec<Finding> {

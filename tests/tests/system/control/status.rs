@@ -247,6 +247,27 @@ fn logins_and_restarts_go_on_while_cluster_json_is_damaged() {
 }
 
 #[test]
+fn the_doctor_reports_a_damaged_spare_and_the_loss_of_both_copies_of_cluster_json() {
+    let cluster = ironpage_tests::Cluster::up("lost-settings");
+    let doctor = || String::from_utf8(cluster.ironpage(&["doctor"]).stdout).unwrap();
+    let [file, spare] = ["cluster.json", "cluster.spare.json"].map(|name| cluster.dir.join(name));
+    fs::write(&spare, "junk").unwrap();
+    assert!(doctor().contains("cluster.spare.json is missing, damaged or outdated"), "{}", doctor());
+    cluster.must(&["up", "--detach"]);
+    assert!(!doctor().contains("spare"), "{}", doctor());
+
+    let (saved, gone) = (fs::read(&file).unwrap(), "cluster.json and its spare are gone");
+    [&file, &spare].map(fs::remove_file).into_iter().for_each(Result::unwrap);
+    let log = || fs::read_to_string(cluster.dir.join("logs/keeper.log")).unwrap();
+    wait_until("the process monitor says why it ends", MINUTE, || log().contains(gone));
+    let said = [doctor(), String::from_utf8(cluster.ironpage(&["up", "--detach"]).stderr).unwrap()];
+    fs::write(&file, saved).unwrap();
+    assert!(said.iter().all(|said| said.contains("put a copy back")), "{said:?}");
+    cluster.must(&["up", "--detach"]);
+    cluster.must(&["status", "--check"]);
+}
+
+#[test]
 fn the_control_plane_serves_the_metrics_of_the_proxy_and_the_agent() {
     let platform = Platform::up("service-metrics", &[]);
     let project = platform.project("counted");
