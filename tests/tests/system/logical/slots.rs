@@ -11,6 +11,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// A byte of a segment that a checksum covers. Later ones may be padding, because CHECKPOINT_REDO has only 30 bytes.
+const IN_FIRST_RECORD: usize = 44;
+
 fn restart(cluster: &Cluster) {
     cluster.set_and_restart(&[]);
 }
@@ -225,7 +228,7 @@ fn a_slot_reads_old_wal_from_another_copy_if_one_is_damaged() {
         let file =
             files_in(&cluster.nth("safekeeper", number).data_dir).into_iter().find(|file| file.ends_with(&segment)).unwrap();
         let mut bytes = std::fs::read(&file).unwrap();
-        bytes[70] ^= 1;
+        bytes[IN_FIRST_RECORD] ^= 1;
         std::fs::write(file, bytes).unwrap();
     }
     assert_eq!(inserted(&cluster), "1 2 3");
@@ -245,7 +248,7 @@ fn status_shows_damaged_wal_as_soon_as_a_slot_meets_it() {
     let key = store.objects().into_keys().find(|key| key.ends_with(&segments[1])).unwrap();
     let good = store.get(&key).unwrap();
     let mut bad = good.clone();
-    bad[70] ^= 1;
+    bad[IN_FIRST_RECORD] ^= 1;
     store.put(&key, bad);
 
     assert_says(&cluster.try_sql("select pg_logical_slot_peek_changes('s', null, null)").unwrap_err(), "ironpage scrub");
