@@ -120,7 +120,7 @@ pub fn run(dir: &Path, postgres_bindir: Option<&Path>) -> Result<()> {
     }
 }
 
-/// What the process monitor says when it ends because it cannot open its cluster.
+/// Returns the process monitor's last message, if it cannot open its cluster. The operator must learn that restarts have ended.
 pub(crate) fn last_words(error: &Error) -> String {
     let why = if let Error::NoCluster(_) = error { "cluster.json and its spare are gone".into() } else { error.to_string() };
     format!("processes that die are no longer restarted: {why}")

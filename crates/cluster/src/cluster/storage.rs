@@ -24,7 +24,7 @@ struct Stored {
     settings: Settings,
 }
 
-/// What to do if only the spare has the current settings.
+/// Decides whether a read fails or returns the spare, if `cluster.json` is damaged, missing or outdated.
 #[derive(Clone, Copy)]
 pub(super) enum OnDamage {
     Refuse,
