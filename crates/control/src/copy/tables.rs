@@ -14,12 +14,12 @@ use postgres_protocol::escape::escape_identifier as name_of;
 use serde::Deserialize;
 use std::pin::pin;
 
-/// The settings with which pg_dump makes values read back exactly (setup_connection in pg_dump.c), and no time limits.
+/// The settings with which pg_dump makes values read back exactly and in order (setup_connection in pg_dump.c), and no time limits.
 const SESSION: &str = "SELECT pg_catalog.set_config(name, value, false) FROM pg_catalog.pg_settings JOIN (VALUES
     ('search_path', 'pg_catalog'), ('DateStyle', 'ISO'), ('IntervalStyle', 'postgres'), ('extra_float_digits', '3'),
     ('lc_monetary', 'C'), ('bytea_output', 'hex'), ('xmloption', 'content'), ('array_nulls', 'on'), ('row_security', 'off'),
     ('statement_timeout', '0'), ('lock_timeout', '0'), ('transaction_timeout', '0'), ('client_connection_check_interval', '1000'),
-    ('session_replication_role', 'replica')) wanted (name, value) USING (name)";
+    ('session_replication_role', 'replica'), ('synchronize_seqscans', 'off')) wanted (name, value) USING (name)";
 
 /// Selects the relations that pg_dump creates. It leaves out those of extensions, because an extension's script fills its tables.
 const OWN: &str = "WITH RECURSIVE own AS (SELECT c.*, nspname, format('%I.%I', nspname, relname) AS name

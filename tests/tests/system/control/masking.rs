@@ -464,3 +464,21 @@ fn a_load_begins_again_after_a_kill_of_the_control_plane() {
     assert_eq!(platform.sql(text(&made["connection"]["uri"]), state), "1|32|0");
     assert_eq!(platform.get("/v1/check")["differences"], json!([]));
 }
+
+/// Postgres begins a scan of a large table where the last one stopped (syncscan.c).
+#[test]
+fn a_load_that_begins_again_keeps_the_order_of_rows() {
+    let platform = &Platform::up("masked-order", &[]);
+    let project = platform.project("shop");
+    slow_to_load(platform, &project, 4);
+    platform.sql(
+        &project.uri,
+        "truncate t; create table large(id int check (id <> 2000 or public.slow()), padding text); insert into large \
+        select n, repeat('x', 1000) from generate_series(1, 20000 + (pg_size_bytes(current_setting('shared_buffers')) / 4000)::int) n",
+    );
+    let made = begin_slow(platform, &project);
+    platform.cluster.kill(&platform.cluster.process("control", "control"));
+    platform.start();
+    assert_eq!(end_of(platform, &made)["error"], NONE);
+    assert_eq!(platform.sql(text(&made["connection"]["uri"]), "select id from large where ctid = '(0,1)'"), "1");
+}
