@@ -213,11 +213,7 @@ pub async fn delete_branch(call: Call) -> Changed<Deleted> {
             let all = db.branches(&project.id).await?;
             let below = descendants(&all, &ids, if recursive == Some(true) { Backups::Go } else { Backups::Stay });
             if !below.is_empty() && recursive != Some(true) {
-                // Name all that the advice would delete.
-                let below = descendants(&all, &ids, Backups::Go);
-                let (name, below) = (quoted(&branch.name), listed(below.iter().map(|branch| &branch.name)));
-                let help = "recursive=true deletes them too, and keep_children=true keeps them";
-                return Err(Error::new(Code::HasChildren, format!("branches were made from {name}: {below}. {help}")));
+                return Err(has_children(&branch, &below, descendants(&all, &ids, Backups::Go)));
             }
             check_all_can_go(&call, &db, &below).await?;
             ids.extend(below.iter().map(|branch| branch.id.clone()));
@@ -239,6 +235,18 @@ pub async fn delete_branch(call: Call) -> Changed<Deleted> {
 pub enum Backups {
     Go,
     Stay,
+}
+
+/// `below` prevents the deletion. The error also names the rest of `with_backups`, because its advice would delete that too.
+fn has_children(branch: &rows::Branch, below: &[&rows::Branch], mut with_backups: Vec<&rows::Branch>) -> Error {
+    let names = |branches: &[&rows::Branch]| listed(branches.iter().map(|branch| &branch.name));
+    let help = "recursive=true deletes them too, and keep_children=true keeps them";
+    let mut message = format!("branches were made from {}: {}. {help}", quoted(&branch.name), names(below));
+    with_backups.retain(|branch| below.iter().all(|obstacle| obstacle.id != branch.id));
+    if !with_backups.is_empty() {
+        message += &format!(". Only a recursive deletion also takes its backups and their branches: {}", names(&with_backups));
+    }
+    Error::new(Code::HasChildren, message)
 }
 
 /// The branches that were made from these, and from those, unless they are being deleted. `all` is ordered by age, and a

@@ -4,6 +4,7 @@ use super::backend::{Backend, path_of};
 use super::request::Request;
 use super::{Answer, Result, created, endpoints, nothing_to_delete, ok, shown};
 use crate::error::{Error, quoted};
+use crate::names;
 use axum::http::Method;
 use ironpage_agent_wire::OWNER_ROLE;
 use ironpage_control_api::*;
@@ -19,6 +20,15 @@ async fn begin(request: Request) -> Result<(Backend, Branch)> {
 /// Our path of the role or the database that the request names.
 fn path(backend: &Backend, branch: &Branch, kind: &str) -> String {
     format!("{}/{kind}s/{}", path_of(branch), backend.named(kind))
+}
+
+/// Our API hides reserved names, so their deletion would get the answer that they are gone already.
+fn check_not_reserved(backend: &Backend, kind: &str, is_reserved: fn(&str) -> bool) -> Result<()> {
+    let name = backend.named(kind);
+    if is_reserved(name) {
+        return Err(Error::invalid(format!("{kind} {} is reserved, and cannot be deleted", quoted(name))).into());
+    }
+    Ok(())
 }
 
 pub async fn list_roles(request: Request) -> Answer {
@@ -45,6 +55,7 @@ pub async fn get_role(request: Request) -> Answer {
 
 pub async fn delete_role(request: Request) -> Answer {
     let (backend, branch) = begin(request).await?;
+    check_not_reserved(&backend, "role", names::is_reserved_role)?;
     let path = path(&backend, &branch, "role");
     let Some(role) = backend.find(&path, &path_of(&branch)).await? else { return nothing_to_delete() };
     let Deleted { operation, .. } = backend.change(Method::DELETE, &path, ()).await?;
@@ -103,6 +114,7 @@ pub async fn update_database(mut request: Request) -> Answer {
 
 pub async fn delete_database(request: Request) -> Answer {
     let (backend, branch) = begin(request).await?;
+    check_not_reserved(&backend, "database", names::is_reserved_database)?;
     let path = path(&backend, &branch, "database");
     let Some(database) = backend.find(&path, &path_of(&branch)).await? else { return nothing_to_delete() };
     let Deleted { operation, .. } = backend.change(Method::DELETE, &path, ()).await?;

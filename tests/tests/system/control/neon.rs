@@ -92,6 +92,27 @@ fn it_refuses_unsupported_fields_by_name_and_changes_nothing() {
 }
 
 #[test]
+fn a_refused_deletion_names_the_real_obstacle() {
+    let platform = Platform::shared();
+    let caller = platform.person(&platform.organisation("neon-obstacles"), "obstacles@neon.test", "admin");
+    let [path, main, _] = project(&caller);
+    for what in ["databases/postgres", "roles/postgres", "roles/pg_monitor"] {
+        is_refused(&caller, &format!("DELETE {main}/{what}"), NONE, (400, "is reserved, and cannot be deleted"));
+    }
+    let create = |branch| caller.must("POST", &format!("{path}/branches"), json!({ "branch": branch }))["branch"].clone();
+    let dev = create(json!({ "name": "dev" }));
+    let child = create(json!({ "name": "child", "parent_id": dev["id"] }));
+    let [dev_path, child_path] = [&dev, &child].map(|branch| format!("{path}/branches/{}", text(&branch["id"])));
+    let reset = json!({ "source_branch_id": dev["parent_id"], "preserve_under_name": "kept" });
+    caller.must("POST", &format!("{dev_path}/restore"), reset);
+    let words = "'child'. Delete them first. Only a recursive deletion also takes its backups and their branches: 'kept'";
+    is_refused(&caller, &format!("DELETE {dev_path}"), NONE, (409, words));
+    caller.must("DELETE", &child_path, NONE);
+    caller.must("DELETE", &dev_path, NONE);
+    assert_eq!(caller.get(&format!("{path}/branches/count"))["count"], 2);
+}
+
+#[test]
 fn a_branch_with_only_a_replica_is_made_by_one_operation() {
     let platform = Platform::shared();
     let caller = platform.person(&platform.organisation("neon-replica"), "replica@neon.test", "admin");
