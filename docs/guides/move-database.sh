@@ -449,7 +449,7 @@ check_target_is_complete() {
     definitions=$(fingerprint)
     require source "SELECT obj_description(oid, 'pg_publication') = '$definitions' FROM pg_publication WHERE pubname = 'ironpage_move'" \
         'settings or definitions on the source have changed since the copy began, or this pg_dump has another version' \
-        'Run give-up, and copy into a new database. If you have made the same changes on the target, pass --accept-differences, which compares all rows.'
+        'If it was a setting, change it back. Otherwise run give-up, and copy into a new database. If you have made the same changes on the target, pass --accept-differences, which compares all rows.'
 }
 
 catch_up() {
