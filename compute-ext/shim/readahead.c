@@ -82,13 +82,15 @@ uint32
 ironpage_readahead_miss(const IronpageKey *key, BlockNumber blocks)
 {
 	static uint32 replaced;
+	static Scan small;
 	uint32		count;
 	IronpageKey next = *key;
 
 	scan = find_scan(key, blocks);
 	if (scan == NULL)
 	{
-		scan = &scans[replaced++ % SCANS];
+		/* A fork that fits into one run gets no slot. A tour would otherwise push out the scans of the catalogs that it causes. */
+		scan = blocks <= FIRST_RUN && key->block == 0 ? &small : &scans[replaced++ % SCANS];
 		*scan = (Scan) {.requested = key->block, .length = key->block == 0 ? FIRST_RUN : 1};
 	}
 	else

@@ -42,8 +42,9 @@ fn the_first_vacuum_of_many_tables_needs_few_round_trips() {
     endpoint.restart();
     let (_, counts @ [trips, requests, _]) = endpoint.counting("vacuum", COUNTERS);
     println!("{COUNTERS:?} = {counts:?}");
-    // Each table has four forks with pages. The catalogs have about 200.
-    assert!(requests > i64::from(tables) * 3 && trips < 400 + i64::from(tables) / 4);
+    // Each table has four forks with pages. The catalogs have about 200. Their further pages come in runs, because the tables do
+    // not push their scans out of the slots.
+    assert!(requests > i64::from(tables) * 3 && trips < 400 + i64::from(tables) / 8);
 
     // One table does not bring its neighbours along.
     endpoint.restart();
