@@ -152,9 +152,9 @@ pub async fn space(path: impl AsRef<Path>) -> Result<Space, IoError> {
     named("look up the free space of", path, |names| names.space(path))
 }
 
-/// Reads a whole file into memory.
+/// Reads a whole file into memory. Has the class of WAL: as page reads, polls of a file would slow down background work all the time.
 pub async fn read(path: impl AsRef<Path>) -> Result<Vec<u8>, IoError> {
-    let file = File::open(path, Options { read: true, ..Options::default() }).await?;
+    let file = File::open(path, Options { read: true, class: Class::Wal, ..Options::default() }).await?;
     let mut bytes = Vec::new();
     let mut buf = IoBuf::zeroed(usize::try_from(file.size().await?).unwrap_or(usize::MAX).clamp(1, 1 << 20));
     loop {

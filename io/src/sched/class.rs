@@ -5,7 +5,7 @@ use std::fmt;
 /// The purpose of a file operation, most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum Class {
-    /// Commits wait for these: WAL, control files, journals. They are never queued behind another class.
+    /// Commits wait for these: WAL, control files, journals. Other small files come with them. They are never queued behind another class.
     Wal,
     /// Readers wait for these: pages, and WAL that is read back for a follower.
     #[default]

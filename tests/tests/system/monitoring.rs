@@ -377,3 +377,22 @@ fn follow_statements(cluster: &Cluster, spans: &Mutex<Vec<Value>>) {
     assert!(matches!(session.run("select 1 / 0", PATIENCE), Outcome::Failed(_)));
     find("the span of a failed statement", &|span| span["status"]["message"] == "SQLSTATE 22012");
 }
+
+/// Background work slows down for half a second after each page read. So the polls of the safekeeper list and of the bucket must not
+/// count as page reads.
+#[test]
+fn a_pageserver_without_endpoints_counts_no_page_reads() {
+    let cluster = Cluster::up("no-page-reads");
+    cluster.must(&["endpoint", "stop", "main"]);
+    let url = targets(&cluster).into_iter().find(|(kind, _)| kind == "pageserver").unwrap().1;
+    let operations = |class: &str| {
+        let page = must(Command::new("curl").args(["-fsS", "--noproxy", "*", &url]));
+        let start = format!("ironpage_io_device_seconds_count{{class=\"{class}\"}} ");
+        page.lines().find_map(|line| line.strip_prefix(&start)).map_or(0, |count| count.parse::<u64>().unwrap())
+    };
+    wait_until("polls and a heartbeat go by without a page read", PATIENCE, || {
+        let before = [operations("page_read"), operations("wal")];
+        std::thread::sleep(Duration::from_secs(4));
+        operations("page_read") == before[0] && operations("wal") > before[1]
+    });
+}

@@ -24,7 +24,7 @@ pub async fn read(path: &Path, range: Option<Range<u64>>) -> Result<Bytes, IoErr
 
 async fn write_here(path: &Path, bytes: &[u8], how: Put) -> Result<(), IoError> {
     let direct = bytes.len() > PIECE_BYTES;
-    let class = if direct { Class::Flush } else { Class::default() };
+    let class = class_of_whole(bytes.len() as u64);
     let file = open(path, Options { write: true, create: true, direct, class, ..Options::default() }).await?;
     let mut buf = IoBuf::default();
     for (offset, piece) in (0..).step_by(PIECE_BYTES).zip(bytes.chunks(PIECE_BYTES)) {
@@ -46,7 +46,7 @@ async fn read_here(path: &Path, range: Option<Range<u64>>) -> Result<Bytes, IoEr
     let file = open(path, Options { read: true, direct: true, ..Options::default() }).await?;
     let size = file.size().await?;
     // Queries wait for ranges.
-    let file = if range.is_none() && size > PIECE_BYTES as u64 { file.with_class(Class::Flush) } else { file };
+    let file = file.with_class(if range.is_some() { Class::PageRead } else { class_of_whole(size) });
     let (start, end) = range.map_or((0, size), |range| (range.start, range.end.min(size)));
     let (mut bytes, mut buf) = (Vec::with_capacity(end.saturating_sub(start) as usize), IoBuf::default());
     for offset in (start - start % ALIGNMENT as u64..end).step_by(PIECE_BYTES) {
@@ -57,6 +57,11 @@ async fn read_here(path: &Path, range: Option<Range<u64>>) -> Result<Bytes, IoEr
         buf = back;
     }
     Ok(bytes.into())
+}
+
+/// A heartbeat must not wait behind uploads. It is no page read either, because background work slows down for a while after each.
+fn class_of_whole(bytes: u64) -> Class {
+    if bytes > PIECE_BYTES as u64 { Class::Flush } else { Class::Wal }
 }
 
 async fn open(path: &Path, options: Options) -> Result<File, IoError> {
