@@ -110,7 +110,7 @@ fn restart(cluster: &Cluster, writers: &[Writer]) {
         if process.kind == "postgres" {
             let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
             let extension = maps.split_whitespace().find(|word| word.ends_with("/ironpage.so")).expect("the extension is loaded");
-            assert_is_todays(Path::new(extension), Path::new(extension));
+            assert_is_todays(Path::new(extension), Path::new(&postgres::library("ironpage")));
         } else {
             assert!(after.iter().any(|(known, _)| *known == pid), "{process:?} is not among {after:?}");
         }
