@@ -93,7 +93,10 @@ pub fn start<E: From<Error>>(
             let last = State::read(paths)?.filter(|state| state.supervisor == *us);
             return match last {
                 Some(state) => Err(did_not_start(endpoint, &state).into()),
-                None => Err(Error::DiedAtStart { name, status: "without a message".into(), log, tail }.into()),
+                None => {
+                    state::check_room(paths)?;
+                    Err(Error::DiedAtStart { name, status: "without a message".into(), log, tail }.into())
+                }
             };
         }
         if !supervised && spawned.is_none() {

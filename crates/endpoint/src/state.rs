@@ -1,13 +1,14 @@
 //! What a supervisor says about its endpoint, for every other command to read.
 
 use crate::api::text;
-use crate::error::{AtPath, Result};
+use crate::error::{AtPath, Error, Result};
 use crate::files;
 use crate::paths::Paths;
 use crate::process::Process;
 use ironpage_layout::{Lsn, Term, TimelineId};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
@@ -80,6 +81,17 @@ impl State {
     }
 }
 
+/// Fails if the disk has no room for a state. A supervisor ends at once then, and its log may have no room for the reason.
+pub fn check_room(paths: &Paths) -> Result<()> {
+    let probe = paths.state.with_extension("probe");
+    match files::replace(&probe, b"\n", 0o600, files::Lasting::ThisBoot) {
+        Err(Error::File { source, .. }) if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            Err(Error::Refused(format!("cannot write {}: {source}. Free space, and try again", paths.state.display())))
+        }
+        _ => files::remove_if_there(&probe),
+    }
+}
+
 /// How far the endpoint's running or crashed Postgres had acknowledged commits when it lost its quorum. It has acknowledged none
 /// beyond this, apart from those with `synchronous_commit = off`. `None` if it has a quorum, or if nothing is known.
 pub fn committed_without_quorum(state: &State) -> Option<(Term, Lsn)> {
@@ -95,9 +107,9 @@ pub fn committed_without_quorum(state: &State) -> Option<(Term, Lsn)> {
 pub struct SupervisorLock(File);
 
 impl SupervisorLock {
-    /// Whether somebody has removed the lock's file or the state. Commands would then take the endpoint for stopped.
+    /// Whether the lock's file is removed, or the state is removed or damaged. Commands would then take the endpoint for stopped.
     pub fn has_lost_files(&self, paths: &Paths) -> bool {
-        !files::is_at(&self.0, &paths.lock) || !paths.state.exists()
+        !files::is_at(&self.0, &paths.lock) || !matches!(State::read(paths), Ok(Some(_)))
     }
 }
 
@@ -129,7 +141,7 @@ pub fn hold(paths: &Paths) -> Result<Option<SupervisorLock>> {
 /// Whether a supervisor lives.
 pub fn is_supervised(paths: &Paths) -> Result<bool> {
     match File::open(&paths.lock) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error).at("open", &paths.lock),
         Ok(file) => match file.try_lock_shared() {
             Ok(()) => Ok(false),

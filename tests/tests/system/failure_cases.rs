@@ -340,6 +340,16 @@ fn torn_files_of_the_last_boot_are_in_nobodys_way() {
     assert_eq!(cluster.sql("select count(*) from t"), "1");
 }
 
+#[test]
+fn an_endpoint_writes_its_damaged_state_again_and_can_then_be_stopped() {
+    let cluster = Cluster::up("damaged-state");
+    let postgres = cluster.process("postgres", "main");
+    std::fs::write(cluster.dir.join("run/endpoint-main.json"), "junk").unwrap();
+    wait_until("it says that it runs", Duration::from_secs(30), || cluster.process("postgres", "main").pid == postgres.pid);
+    cluster.must(&["endpoint", "stop", "main"]);
+    assert!(!ironpage_tests::alive(postgres.pid.unwrap()));
+}
+
 /// If the disk is full, the endpoint's supervisor may fail to note that Postgres runs.
 #[test]
 fn an_endpoint_that_could_not_say_that_it_runs_says_it_later() {

@@ -72,6 +72,10 @@ pub(crate) fn spawn(cluster: &Cluster, endpoint: &Endpoint, programs: &Programs)
     while process.is_alive() && !cluster.machine().runs(endpoint) && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(5));
     }
+    // The state would still say that the endpoint was stopped on purpose.
+    if !process.is_alive() {
+        state::check_room(&cluster.machine().paths(endpoint))?;
+    }
     Ok(())
 }
 

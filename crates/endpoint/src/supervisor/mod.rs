@@ -112,6 +112,8 @@ pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -
         supervisor.state.data_dir.clone_from(&previous.data_dir);
         supervisor.record = supervisor.record.after_term(Term(previous.term));
     }
+    // Commands find a supervisor only through its state, so none could stop one that has never written it.
+    supervisor.state.write(&paths)?;
     supervisor.say(Phase::Starting, "");
     if let Some(postmaster) = previous.and_then(|previous| previous.postmaster).filter(Process::is_alive) {
         log::write(
@@ -303,7 +305,7 @@ impl Supervisor {
         }
     }
 
-    /// Creates the lock's file and the state again if somebody has removed them.
+    /// Creates the lock's file and the state again if they are removed or damaged.
     fn restore_files(&mut self) {
         let paths = &self.endpoint.paths;
         if !self.lock.has_lost_files(paths) {

@@ -6,7 +6,7 @@ use super::{MINUTE, assert_no_panic, commits_survive, log_of, wait_logged};
 use crate::crash::{assert_all_there, commits_during};
 use crate::durability::children;
 use ironpage_tests::s3::Server;
-use ironpage_tests::{Cluster, Outcome, Platform, Process, eventually, wait_until};
+use ironpage_tests::{Cluster, Outcome, Platform, Process, eventually, skip, wait_until};
 use std::fs::OpenOptions;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -233,6 +233,28 @@ fn status_names_each_full_disk_of_endpoints_and_a_stop_warns_if_one_costs_the_un
     }
     let said = stop();
     assert!(said.contains("its unlogged tables and statistics are lost"), "{said}");
+}
+
+#[test]
+fn a_start_without_room_for_its_state_fails_and_leaves_no_supervisor() {
+    let cluster = Cluster::up("full-run");
+    cluster.must(&["down"]);
+    let disk = Disk::under(&cluster.dir.join("run"), 8);
+    if !disk.is_mounted() {
+        return skip("needs to mount a file system");
+    }
+    cluster.start();
+    cluster.must(&["endpoint", "stop", "main"]);
+    disk.fill(&[]);
+    let said = cluster.must_fail(1, &["endpoint", "start", "main"]);
+    assert!(said.contains(disk.error()) && said.contains("Free space"), "{said}");
+    let lock = std::fs::File::open(cluster.dir.join("run/endpoint-main.lock")).unwrap();
+    assert!(lock.try_lock().is_ok(), "a supervisor runs, and no command can find it");
+    drop(lock);
+
+    disk.free(&[]);
+    cluster.must(&["endpoint", "start", "main"]);
+    cluster.must(&["down"]);
 }
 
 #[test]

@@ -39,11 +39,16 @@ fn the_status_names_whatever_makes_logins_hang() {
     let socket = cluster.process("postgres", &unreachable.endpoint).data_dir.with_file_name("socket").join(".s.PGSQL.5432");
     fs::remove_file(socket).unwrap();
     fs::remove_file(stopped[2].data_dir.join("agent.sock")).unwrap();
-    fs::write(cluster.dir.join(format!("run/endpoint-{}.json", unknown.endpoint)), "junk").unwrap();
+    // A supervisor that runs would write its state again.
+    let state = cluster.dir.join(format!("run/endpoint-{}.json", unknown.endpoint));
+    let supervisor = serde_json::from_slice::<Value>(&fs::read(&state).unwrap()).unwrap()["supervisor"]["pid"].as_i64().unwrap();
+    signal(supervisor as i32, libc::SIGSTOP);
+    fs::write(state, "junk").unwrap();
     fs::write(cluster.dir.join("control/endpoints/ep-0123456789.json"), "junk").unwrap();
     stopped.iter().for_each(|process| signal(process.pid.unwrap(), libc::SIGSTOP));
     let checked = cluster.ironpage(&["status", "--check"]);
     stopped.iter().for_each(|process| signal(process.pid.unwrap(), libc::SIGCONT));
+    signal(supervisor as i32, libc::SIGCONT);
     let status = String::from_utf8(checked.stdout).unwrap();
     assert!(checked.status.code() == Some(1) && status.starts_with("the cluster has 7 problems\n"), "{status}");
     for (subject, words) in [
