@@ -237,6 +237,10 @@ fn bucket_lines(bucket: &BucketStatus) -> Vec<String> {
     let head = ["BRANCH", "UPLOADED", "CONFIRMED", "BEHIND", "LAYERS", "TO UPLOAD", "ONLY THERE", "WAL"];
     // Indented, because scripts take a line that begins with a branch's name for its row in the table above.
     lines.extend(output::table(head, bucket::branches(&bucket.status).map(bucket_row)).iter().map(|line| format!("  {line}")));
+    if bucket.restored_layer_bytes > 0 {
+        let [all, evicted] = [bucket.restored_layer_bytes, bucket.restored_evicted_bytes].map(bytes);
+        lines.push(format!("the rows leave out {all} of layers from before a restore, of which only the bucket has {evicted}"));
+    }
     lines
         .extend(bucket.risks.iter().map(|risk| format!("losing the storage of {} would cost {}", risk.of.join(", "), risk.cost)));
     if !bucket.status.problems.is_empty() && bucket.status.tenants.iter().any(|tenant| tenant.bytes == 0) {

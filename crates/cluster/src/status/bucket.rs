@@ -20,6 +20,10 @@ pub struct BucketStatus {
     #[serde(flatten)]
     pub status: Status,
     pub risks: Vec<Risk>,
+    /// The size of the layers from before a restore. Their timelines are no branches, so `status` has no rows for them.
+    pub restored_layer_bytes: u64,
+    /// The part of these that is not on the pageserver's disk.
+    pub restored_evicted_bytes: u64,
 }
 
 #[derive(Serialize)]
@@ -33,6 +37,9 @@ impl BucketStatus {
     pub fn new(cluster: &Cluster, mut status: Status, known: &[api::Branch]) -> BucketStatus {
         let archives: BTreeSet<_> = known.iter().filter(|branch| branch.kind == Kind::Archive).map(|branch| branch.id).collect();
         let evicted_bytes = branches(&status).map(|(_, branch)| branch.evicted_bytes).sum();
+        let restored = || branches(&status).map(|(_, branch)| branch).filter(|branch| archives.contains(&branch.id));
+        let restored_layer_bytes = restored().map(|branch| branch.layer_bytes).sum();
+        let restored_evicted_bytes = restored().map(|branch| branch.evicted_bytes).sum();
         status.tenants.iter_mut().for_each(|tenant| tenant.branches.retain(|branch| !archives.contains(&branch.id)));
         let copies = cluster.settings.safekeepers.copies;
         let map = cluster.map().unwrap_or_default();
@@ -44,7 +51,7 @@ impl BucketStatus {
             Risk { cost: cost(&exposed, evicted_bytes, copies, &of), of }
         };
         let risks = disks(cluster).into_iter().map(risk).collect();
-        BucketStatus { status, risks }
+        BucketStatus { status, risks, restored_layer_bytes, restored_evicted_bytes }
     }
 }
 

@@ -101,6 +101,9 @@ fn tenants_branches_and_history_come_back_from_the_bucket_alone() {
     let shown: Vec<_> = new.status().branches.iter().map(|one| format!("{}/{} {:?}", one.tenant, one.name, one.parent)).collect();
     assert_eq!(shown, ["main/main None", "main/dev Some(\"main\")", "main/unused Some(\"dev\")", "other/main None"]);
     assert!(!(new.must(&["branch", "list", "--tree"]) + &new.must(&["status", "--check"])).contains("archive"));
+    wait_until("status counts the layers from before the restore", MINUTE, || {
+        new.must(&["status"]).contains("MiB of layers from before a restore")
+    });
     assert_eq!(branch_points(&new), points);
     start_endpoints(&new);
     new.must(&["endpoint", "start", "past", "--branch", "main", "--at", &past]);
