@@ -90,6 +90,13 @@ fn direct_io(dir: &Path) -> Finding {
             "direct I/O",
             format!("cannot create a file in {}: choose a directory that you may write to with --dir", dir.display()),
         ),
+        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => fail(
+            "direct I/O",
+            format!(
+                "cannot write a file in {}: the disk has no free space or no free inodes (see `df` and `df -i`)",
+                dir.display()
+            ),
+        ),
         Err(error) => fail(
             "direct I/O",
             format!("does not work in {} ({error}): choose --dir on ext4, xfs or btrfs, not on an overlay", dir.display()),

@@ -100,8 +100,8 @@ pub async fn of(
         }
         Found::Known(known) => Ok(known.password),
         Found::Unknown => Err(format!(
-            "the server does not know the password of role {name}, because it did not generate the present one. Add it to the URI, \
-            or change the role with reset_password"
+            "the server does not know the password of role {name}, because it did not generate the present one for this branch. \
+            Add it to the URI, or change the role with reset_password"
         )),
         Found::Unreadable(message) => Err(message),
     };
