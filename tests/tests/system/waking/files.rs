@@ -3,7 +3,7 @@
 use super::{COLD, Endpoint};
 use crate::amount;
 use ironpage_tests::stock::{must, tool};
-use ironpage_tests::{Outcome, Stock, Tenant, wait_until};
+use ironpage_tests::{Outcome, Stock, Tenant, postgres, wait_until};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -205,7 +205,9 @@ fn an_unused_table_of_two_segments_gets_both() {
     endpoint.restart();
     endpoint.restart();
     assert_eq!(endpoint.sql("select i from t where ctid = '(131099,1)'"), "131100");
-    assert_eq!(endpoint.sql("select pg_relation_size('t') / 8192"), "131100");
+    // From version 16 on, a bulk insert adds up to 64 pages at once (RelationAddBlocks in hio.c), so the last ones stay empty.
+    let pages = if postgres::major() < 16 { "131100" } else { "131136" };
+    assert_eq!(endpoint.sql("select pg_relation_size('t') / 8192"), pages);
 }
 
 #[test]
