@@ -112,8 +112,11 @@ pub fn supervise(source: Source, postgres_bindir: Option<&Path>, begin: Begin) -
         supervisor.state.data_dir.clone_from(&previous.data_dir);
         supervisor.record = supervisor.record.after_term(Term(previous.term));
     }
-    // Commands find a supervisor only through its state, so none could stop one that has never written it.
-    supervisor.state.write(&paths)?;
+    // Without systemd, commands find a supervisor only through its state, so none could stop one that has never written it.
+    // A unit can be stopped all the same, and systemd would not start it again after an error.
+    if !notice::is_wanted() {
+        supervisor.state.write(&paths)?;
+    }
     supervisor.say(Phase::Starting, "");
     if let Some(postmaster) = previous.and_then(|previous| previous.postmaster).filter(Process::is_alive) {
         log::write(
