@@ -56,7 +56,9 @@ fn a_backup_follows_the_expiry_of_its_branch_and_goes_with_a_recursive_deletion(
 
     platform.branch(&project, &json!({ "name": "below", "parent": "apart" }));
     platform.branch(&project, &json!({ "name": "child", "parent": "pr" }));
-    platform.caller(&platform.key).is_refused("DELETE", &branch.branch_path, NONE, (409, "'follows', 'apart', 'below', 'child'"));
+    for part in ["made from 'pr': 'child'.", "also takes its backups and their branches: 'follows', 'apart', 'below'"] {
+        platform.caller(&platform.key).is_refused("DELETE", &branch.branch_path, NONE, (409, part));
+    }
     platform.must("DELETE", &format!("{}?recursive=true", branch.branch_path), &NONE);
     assert_eq!(column(&platform.get(&format!("{}/branches", project.path))["branches"], "name"), ["main"]);
 }
