@@ -8,6 +8,7 @@ use crate::durability::children;
 use ironpage_tests::s3::Server;
 use ironpage_tests::{Cluster, Outcome, Platform, Process, eventually, skip, wait_until};
 use std::fs::OpenOptions;
+use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -255,6 +256,31 @@ fn a_start_without_room_for_its_state_fails_and_leaves_no_supervisor() {
     disk.free(&[]);
     cluster.must(&["endpoint", "start", "main"]);
     cluster.must(&["down"]);
+}
+
+#[test]
+fn a_supervisor_in_a_unit_keeps_trying_until_there_is_room_for_its_state() {
+    let cluster = Cluster::up("full-run-unit");
+    cluster.must(&["down"]);
+    let disk = Disk::under(&cluster.dir.join("run"), 8);
+    if !disk.is_mounted() {
+        return skip("needs to mount a file system");
+    }
+    cluster.start();
+    let endpoint = cluster.process("postgres", "main");
+    cluster.must(&["endpoint", "stop", "main"]);
+    disk.fill(&[]);
+    let socket = cluster.dir.join("notify");
+    let _systemd = UnixDatagram::bind(&socket).unwrap();
+    let mut supervisor =
+        cluster.command(&["endpoint", "supervise", "main", "--unit"]).env("NOTIFY_SOCKET", &socket).spawn().unwrap();
+    wait_logged(&endpoint, &["cannot write the state of the endpoint", disk.error()]);
+
+    disk.free(&[]);
+    wait_until("the endpoint is shown as running", MINUTE, || cluster.process("postgres", "main").pid.is_some());
+    assert_eq!(cluster.sql("select 1"), "1");
+    cluster.must(&["down"]);
+    assert!(supervisor.wait().unwrap().success());
 }
 
 #[test]
